@@ -46,6 +46,8 @@ pub(crate) enum What {
     Hello,
     /// Many edges on real QUIC in one process against a hub: storms, latencies, memory, bad peers.
     Swarm,
+    /// Watchers and readers at a hub with thousands of sites, half of them connected.
+    Watchers,
     /// Configurations of many sites: resolving, explaining, and the impact of a changed profile.
     Resolve,
     /// Real histories of many writers: convergence of replicas, and automatic merges beside those by people.
@@ -155,7 +157,7 @@ pub(crate) fn run(
 pub(crate) type Measure = fn(&Options) -> anyhow::Result<Section>;
 
 /// Every measurement, by the name of its command.
-pub(crate) const MEASUREMENTS: [(&str, Measure); 14] = [
+pub(crate) const MEASUREMENTS: [(&str, Measure); 15] = [
     ("commits", commits::measure),
     ("merge", merge::measure),
     ("compare", compare::measure),
@@ -165,6 +167,7 @@ pub(crate) const MEASUREMENTS: [(&str, Measure); 14] = [
     ("join", join::measure),
     ("hello", hello::measure),
     ("swarm", swarm::measure),
+    ("watchers", swarm::watchers::measure),
     ("resolve", resolve::measure),
     ("replay", replay::measure),
     ("flash", flash::measure),
@@ -184,6 +187,7 @@ impl What {
             Self::Join => "join",
             Self::Hello => "hello",
             Self::Swarm => "swarm",
+            Self::Watchers => "watchers",
             Self::Resolve => "resolve",
             Self::Replay => "replay",
             Self::Flash => "flash",

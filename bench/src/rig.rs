@@ -3,6 +3,7 @@
 pub(crate) mod ask;
 pub(crate) mod child;
 pub(crate) mod fleet;
+pub(crate) mod operator;
 pub(crate) mod pair;
 pub(crate) mod process;
 pub(crate) mod progress;

@@ -9,6 +9,7 @@ mod bad;
 mod edge;
 mod edges;
 pub(crate) mod parts;
+pub(crate) mod watchers;
 
 use std::path::Path;
 use std::time::{Duration, Instant};

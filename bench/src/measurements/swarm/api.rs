@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use driftless::cli::client::{Ask, Client};
-use driftless::identity::{ADMIN_KUBECONFIG, read_kubeconfig};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::report::samples::Samples;
+use crate::rig::operator::Operator;
 
 /// Pause between two requests.
 const EVERY: Duration = Duration::from_millis(10);
@@ -20,21 +20,25 @@ const UNDER_WAY_MAX: usize = 64;
 /// The requested resource: one profile of about 1 KB.
 const PATH: &str = "/apis/driftless.dev/v1/namespaces/default/profiles/profile-0";
 
-/// A task that reads one profile repeatedly until it is stopped.
+/// A task that reads resources until it is stopped.
 pub(super) struct Prober {
     stop: oneshot::Sender<()>,
     answers: JoinHandle<anyhow::Result<Samples>>,
 }
 
 impl Prober {
-    /// Starts requests to the hub with this data directory.
+    /// Starts to read one profile at the hub with this data directory.
     pub(super) async fn start(hub_dir: &Path) -> anyhow::Result<Self> {
-        let config = read_kubeconfig(&hub_dir.join(ADMIN_KUBECONFIG), None)?;
-        let client = Arc::new(Client::new(&config)?);
+        Self::of(hub_dir, vec![PATH.to_owned()], EVERY).await
+    }
+
+    /// Starts to read these paths in turn.
+    pub(super) async fn of(hub_dir: &Path, paths: Vec<String>, every: Duration) -> anyhow::Result<Self> {
+        let client = Arc::new(Operator::at(hub_dir)?.client);
         // The first request opens the connection, and is not measured.
-        client.json(Ask::get(PATH)).await?;
+        client.json(Ask::get(paths.first().context("a path")?)).await?;
         let (stop, stopped) = oneshot::channel();
-        Ok(Self { stop, answers: tokio::spawn(ask(client, stopped)) })
+        Ok(Self { stop, answers: tokio::spawn(ask(client, paths, every, stopped)) })
     }
 
     /// Stops the task, and returns the milliseconds from each request's due time to its answer. The time includes
@@ -45,20 +49,27 @@ impl Prober {
     }
 }
 
-async fn ask(client: Arc<Client>, mut stopped: oneshot::Receiver<()>) -> anyhow::Result<Samples> {
+async fn ask(
+    client: Arc<Client>,
+    paths: Vec<String>,
+    every: Duration,
+    mut stopped: oneshot::Receiver<()>,
+) -> anyhow::Result<Samples> {
     let mut requests = JoinSet::new();
     let mut answers = vec![];
     let turns = Arc::new(Semaphore::new(UNDER_WAY_MAX));
-    let mut due = interval(EVERY);
+    let mut paths = paths.iter().cycle();
+    let mut due = interval(every);
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
     loop {
         tokio::select! {
             at = due.tick() => {
                 let client = Arc::clone(&client);
                 let turns = Arc::clone(&turns);
+                let path = paths.next().context("a path")?.clone();
                 requests.spawn(async move {
                     let _turn = turns.acquire().await;
-                    (client.json(Ask::get(PATH)).await, Instant::now(), at)
+                    (client.json(Ask::get(&path)).await, Instant::now(), at)
                 });
             }
             Some(answer) = requests.join_next(), if !requests.is_empty() => answers.push(answer),

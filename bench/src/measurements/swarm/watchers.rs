@@ -1,0 +1,128 @@
+//! A hub under Kubernetes clients: watchers and readers of sites, while half of the sites are connected.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use driftless::cli::client::Ask;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::api::Prober;
+use super::edges::Edges;
+use super::{FILES_BESIDES, KIB, files_suffice, join};
+use crate::options::Options;
+use crate::report::Section;
+use crate::rig::fleet::{Hub, site};
+use crate::rig::operator::{Operator, RESOURCES};
+use crate::rig::process::{cpu_seconds, resident};
+
+const WATCHERS: usize = 100;
+/// Pause between two reads.
+const READ_EVERY: Duration = Duration::from_millis(5);
+/// Pause between two changes.
+const CHANGE_EVERY: Duration = Duration::from_millis(250);
+/// Time in which a hub has shown every change of presence.
+const CALM: Duration = Duration::from_secs(3);
+/// Time over which edges connect, for each of them.
+const RAMP_PER_EDGE: Duration = Duration::from_millis(6);
+
+/// Measures fleets of two sizes, or the one that `--edges` gives.
+pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+    let about = format!(
+        "{WATCHERS} watchers of all sites and 200 reads of single sites a second, at a hub in its own process; half of the sites are connected over QUIC"
+    );
+    let mut section = Section::new("watchers", about);
+    for edges in options.edges.map_or(options.size(vec![10], vec![1_000, 5_000]), |edges| vec![edges.max(1)])
+    {
+        files_suffice(edges + WATCHERS + FILES_BESIDES)?;
+        tokio::runtime::Runtime::new()?.block_on(run(&mut section, options, edges))?;
+    }
+    Ok(section)
+}
+
+async fn run(section: &mut Section, options: &Options, connected: usize) -> anyhow::Result<()> {
+    let sites = 2 * connected;
+    let hub_dir = options.scratch()?;
+    let edge_dir = options.edge_scratch()?;
+    let (hub, mut edges) = fleet(connected, hub_dir.path(), edge_dir.path()).await?;
+    let operator = Operator::at(hub_dir.path())?;
+    let events = Arc::new(AtomicU64::new(0));
+    let mut watchers = watch(&operator, &events).await?;
+    let paths = (0..sites).map(|number| format!("{RESOURCES}/sites/{}", site(number))).collect();
+    let prober = Prober::of(hub_dir.path(), paths, READ_EVERY).await?;
+    let idle = options.size(CALM, Duration::from_secs(15));
+    let cpu = cpu_seconds(hub.pid()?)?;
+    sleep(idle).await;
+    let cpu = cpu_seconds(hub.pid()?)? - cpu;
+    let idle_events = events.swap(0, Ordering::Relaxed);
+    let changes = options.size(8, 100);
+    for change in 0..changes {
+        let label = json!({"metadata": {"labels": {"change": change.to_string()}}});
+        operator.patch(&format!("sites/{}", site(change * sites / changes)), &label).await?;
+        sleep(CHANGE_EVERY).await;
+    }
+    sleep(CALM).await;
+    let reads = prober.stop().await?;
+    if let Some(ended) = watchers.try_join_next() {
+        ended??;
+    }
+    let what = format!("{sites} sites");
+    section.spread(&format!("{what}, a read"), &reads, "ms");
+    section.figure(
+        format!("{what}, hub memory, resident"),
+        resident(hub.pid()?)?.total as f64 / KIB / KIB,
+        "MiB",
+    );
+    section.figure(format!("{what}, hub CPU"), 100.0 * cpu / idle.as_secs_f64(), "% of a core");
+    section.figure(format!("{what}, events in {} idle s", idle.as_secs()), idle_events as f64, "");
+    let each = events.load(Ordering::Relaxed) as f64 / WATCHERS as f64;
+    section.figure(format!("{what}, events per watcher for {changes} changes"), each, "");
+    if idle_events > 0 || each < changes as f64 {
+        section.fail(format!("{what}: watchers got events without a change, or missed changes"));
+    }
+    watchers.shutdown().await;
+    edges.leave().await?;
+    hub.stop().await
+}
+
+/// Makes a hub with connected sites, as many others, and a profile that selects all.
+async fn fleet(connected: usize, hub_dir: &Path, edge_dir: &Path) -> anyhow::Result<(Hub, Edges)> {
+    let mut hub = Hub::start(hub_dir).await?;
+    let operator = Operator::at(hub_dir)?;
+    let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"pos": {"replicas": 2}}});
+    operator.create("profiles", "base", spec).await?;
+    let mut edges = Edges::new(join(&mut hub, connected, edge_dir).await?)?;
+    for number in connected..2 * connected {
+        operator.create("sites", &site(number), json!({})).await?;
+    }
+    // The memory of joining is no part of the measurement.
+    hub.stop().await?;
+    let mut hub = Hub::start(hub_dir).await?;
+    edges.come(&mut hub, RAMP_PER_EDGE * u32::try_from(connected)?).await?;
+    sleep(CALM).await;
+    Ok((hub, edges))
+}
+
+/// Starts the watchers. Each counts its events, and ends only with an error.
+async fn watch(operator: &Operator, events: &Arc<AtomicU64>) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
+    let list = operator.get("sites").await?;
+    let version = list["metadata"]["resourceVersion"].as_str().context("the version of a list")?;
+    let path = format!("{RESOURCES}/sites?watch=true&resourceVersion={version}");
+    let mut watchers = JoinSet::new();
+    for _ in 0..WATCHERS {
+        let mut lines = operator.client.lines(Ask::get(&path)).await?;
+        let events = Arc::clone(events);
+        watchers.spawn(async move {
+            loop {
+                let event = lines.next().await?.context("a watch ended early")?;
+                ensure!(event["type"] == "MODIFIED", "a watcher got {event}");
+                events.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+    Ok(watchers)
+}

@@ -1,0 +1,39 @@
+//! Requests of an operator to a hub's API.
+
+use std::path::Path;
+
+use driftless::cli::client::{Ask, Client};
+use driftless::identity::{ADMIN_KUBECONFIG, read_kubeconfig};
+use serde_json::{Value, json};
+
+/// Path of the resources in the namespace of all measurements.
+pub(crate) const RESOURCES: &str = "/apis/driftless.dev/v1/namespaces/default";
+
+/// A client with all rights. Paths are relative to [`RESOURCES`].
+pub(crate) struct Operator {
+    pub(crate) client: Client,
+}
+
+impl Operator {
+    /// Makes a client of the hub with this data directory.
+    pub(crate) fn at(hub_dir: &Path) -> anyhow::Result<Self> {
+        Ok(Self { client: Client::new(&read_kubeconfig(&hub_dir.join(ADMIN_KUBECONFIG), None)?)? })
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
+        Ok(self.client.json(Ask::get(&format!("{RESOURCES}/{path}"))).await?)
+    }
+
+    pub(crate) async fn create(&self, plural: &str, name: &str, spec: Value) -> anyhow::Result<Value> {
+        let resource = json!({"metadata": {"name": name}, "spec": spec});
+        Ok(self.client.json(Ask::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource)).await?)
+    }
+
+    pub(crate) async fn patch(&self, path: &str, patch: &Value) -> anyhow::Result<Value> {
+        let path = format!("{RESOURCES}/{path}");
+        Ok(self
+            .client
+            .json(Ask::send_as("PATCH".parse()?, &path, "application/merge-patch+json", patch))
+            .await?)
+    }
+}
