@@ -1,7 +1,7 @@
 //! Tests with a real kubectl against a real hub, with its store, QUIC endpoint, TLS and certificates.
 //!
-//! `KUBECTL` names the binaries to try, separated by colons. The default is the one on the path. Without any, the
-//! tests report that they are skipped, and pass.
+//! `KUBECTL` names the binaries to try, separated by colons. The default is the one on the path, and each
+//! `kubectl.1.*` beside it. Without any, the tests report that they are skipped, and pass.
 
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -11,6 +11,8 @@ use driftless::daemon::{HubOptions, run_hub};
 use driftless_core::testing::skipped;
 use serde_json::Value;
 use tokio::process::Command;
+
+use crate::rig::{self, Fleet, Outcome};
 
 const PROFILE: &str = r#"{
   "apiVersion": "driftless.dev/v1", "kind": "Profile", "metadata": {"name": "store-base"},
@@ -155,6 +157,43 @@ async fn watches_and_waits_see_what_happens() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cut_off_edge_serves_the_verbs_of_a_day() {
+    let mut fleet = Fleet::new();
+    fleet.edge("hub-eu", "store-01");
+    fleet.apply("hub-eu", PROFILE).ok();
+    fleet.allow_local_override("hub-eu");
+    fleet.shows("store-01", "profile/store-base", ".status.applied", "1");
+    fleet.node("hub-eu").kill();
+    let machine = fleet.file("machine.yaml", rig::MACHINE);
+    let local = fleet.file("local.yaml", rig::LOCAL_OVERRIDE);
+    for (number, kubectl) in binaries().await.iter().enumerate() {
+        let run = |line: &str| {
+            let mut command = std::process::Command::new(kubectl);
+            command.arg("--kubeconfig").arg(fleet.path("store-01/admin.kubeconfig"));
+            command.arg("--cache-dir").arg(fleet.path(&format!("cache-{number}")));
+            Outcome::of_command(command.args(line.split(' ')), "")
+        };
+        for (line, expected) in [
+            ("get sites", "store-01"),
+            ("describe profile store-base", "2.3.1"),
+            ("explain site.spec", "hold"),
+            ("get events", "store-base"),
+            (&format!("apply -f {machine}"), "created"),
+            (&format!("apply --server-side -f {local}"), "applied"),
+            ("label machine store-01.till-1 lane=4", "labeled"),
+            (r#"patch machine store-01.till-1 --type=merge -p {"spec":{"os":"x"}}"#, "patched"),
+            ("get machines -l lane=4 -o jsonpath={.items[0].spec.os}", "x"),
+            ("wait --for=condition=Applied site/store-01", "condition met"),
+            (&format!("delete -f {machine} -f {local}"), "deleted"),
+        ] {
+            let outcome = run(line).ok();
+            assert!(outcome.stdout.contains(expected), "{outcome:?}");
+        }
+        run("label profile store-base a=b").refused(1, &["Forbidden", "hub-eu"]);
+    }
+}
+
 /// A hub in this process, and the kubectl that talks to it.
 struct Hub {
     kubectl: PathBuf,
@@ -236,9 +275,9 @@ impl Lines {
 
 /// Returns the available binaries.
 async fn binaries() -> Vec<PathBuf> {
-    let named = std::env::var_os("KUBECTL").unwrap_or_else(|| "kubectl".into());
+    let named = std::env::var_os("KUBECTL").map(|named| std::env::split_paths(&named).collect());
     let mut found = Vec::new();
-    for binary in std::env::split_paths(&named) {
+    for binary in named.unwrap_or_else(installed) {
         let version = Command::new(&binary).args(["version", "--client"]).output().await;
         match version {
             Ok(output) if output.status.success() => found.push(binary),
@@ -246,4 +285,13 @@ async fn binaries() -> Vec<PathBuf> {
         }
     }
     found
+}
+
+/// Returns the kubectl on the path, and the versions that stand beside it.
+fn installed() -> Vec<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let real = std::env::split_paths(&path).find_map(|dir| dir.join("kubectl").canonicalize().ok());
+    let beside = real.and_then(|real| real.parent()?.read_dir().ok()).into_iter().flatten().flatten();
+    let versions = beside.filter(|file| file.file_name().to_string_lossy().starts_with("kubectl.1."));
+    versions.map(|file| file.path()).chain(["kubectl".into()]).collect()
 }
