@@ -7,7 +7,7 @@
 //! site, its local override, and enforced paths. A failure affects a single site and states its reason.
 //! Resolution never panics, whatever the documents contain. Merged documents need not pass the API check.
 //!
-//! The caller has two tasks. It must pass the specs of the revisions that apply to the site. It must also
+//! The caller has two tasks. It must pass the revisions that [`moves`] admits the site to. It must also
 //! omit the overrides whose expiry the site has recorded. Resolution itself skips an override that
 //! `spec.expired` marks as expired.
 
@@ -15,6 +15,7 @@ mod apps;
 mod enforced;
 mod impact;
 mod merge;
+pub mod moves;
 pub mod path;
 pub(crate) mod select;
 mod tree;
@@ -69,7 +70,7 @@ pub struct Inputs<'a> {
     pub profiles: Vec<ObjectInput<'a>>,
     /// All overrides of the namespace: those with selectors and those of single sites, including local ones.
     pub overrides: Vec<ObjectInput<'a>>,
-    /// The catalog's apps.
+    /// The catalog's apps. An entry `<app>/<channel>` has a version as its spec, which replaces that channel's.
     pub apps: Vec<ObjectInput<'a>>,
     /// The catalog's releases.
     pub releases: Vec<ObjectInput<'a>>,

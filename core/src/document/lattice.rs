@@ -10,7 +10,7 @@ use crate::name::Kind;
 /// Joined registers by kind, each with its values in ascending rank. Other values, and absence, rank lowest.
 const JOINS: [(Kind, &str, &[&str]); 2] = [
     // A stop of a rollout must prevail over concurrent changes of its state.
-    (Kind::Rollout, "/spec/state", &["\"Run\"", "\"Pause\"", "\"Abort\""]),
+    (Kind::Rollout, "/spec/state", &["\"Run\"", "\"Pause\"", "\"Abort\"", "\"Undo\""]),
     // A concurrent write must not clear the mark of a release that is unfit to run.
     (Kind::Release, "/spec/yanked", &["false", "true"]),
 ];

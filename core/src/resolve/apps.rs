@@ -34,7 +34,10 @@ pub(super) fn resolve_apps(
             Wanted::Channel(channel) => {
                 let spec =
                     AppSpec::read(input.spec).map_err(|error| fault("InvalidApp", error.to_string()))?;
-                let version = spec.channels.get(channel).copied();
+                let moved =
+                    inputs.apps.iter().find(|input| input.name.split_once('/') == Some((app, channel)));
+                let version =
+                    moved.and_then(|moved| moved.spec.as_str()).or(spec.channels.get(channel).copied());
                 let known = || spec.channels.keys().copied().collect::<Vec<_>>().join(", ");
                 let unknown = || format!("has no channel {channel:?}; its channels are: {}", known());
                 (version.ok_or_else(|| fault("UnknownChannel", unknown()))?, Some(*channel))

@@ -66,7 +66,7 @@ impl<'a> Reach<'a> {
             Sites::None => false,
             Sites::Every => true,
             Sites::One(name) => *name == site.name,
-            Sites::Matching(selector) => selector.selects(&site.labels, site.claims),
+            Sites::Matching(selector) => site.matches(selector),
         }
     }
 }
@@ -75,9 +75,27 @@ impl<'a> Subject<'a> {
     /// Reads the properties of a site. Returns `None` for an unreadable site, to which every object may
     /// matter.
     pub fn of(inputs: &'a Inputs<'a>) -> Option<Self> {
-        let spec = site_spec(inputs).ok()?;
-        let labels = labels_of(inputs, spec.region);
-        Some(Self { name: inputs.site.name, labels, claims: &inputs.claims })
+        site_spec(inputs).ok().map(|_| Self::new(inputs.site, &inputs.claims))
+    }
+
+    /// Takes the properties of a site, whether the rest of its spec is valid or not.
+    pub fn new(site: SiteInput<'a>, claims: &'a BTreeMap<String, String>) -> Self {
+        let labels = labels_of(&site, site.spec["region"].as_str().unwrap_or_default());
+        Self { name: site.name, labels, claims }
+    }
+
+    /// Returns the name of the site.
+    pub fn name(&self) -> &'a str {
+        self.name
+    }
+
+    /// Returns the value of a label. The region is a label too.
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.labels.get(key).map(String::as_str)
+    }
+
+    pub(super) fn matches(&self, selector: &Selector<'_>) -> bool {
+        selector.selects(&self.labels, self.claims)
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use super::enforced::EnforcedWrites;
 use super::path::Path;
 use super::writes::{Below, ListKeys, PathSet, Relation, print, walk};
-use super::{Failure, Inputs, Layer, ObjectInput};
+use super::{Failure, Inputs, Layer, ObjectInput, SiteInput};
 use crate::schema::FieldError;
 use crate::schema::names::owner_of;
 use crate::schema::specs::{Lifecycle, OverrideSpec, ProfileSpec, SiteSpec};
@@ -76,11 +76,11 @@ pub(super) fn title(layer: Layer, name: &str) -> String {
 }
 
 /// Returns the labels of a site, including its region.
-pub(super) fn labels_of<'a>(inputs: &Inputs<'a>, region: &str) -> Cow<'a, BTreeMap<String, String>> {
+pub(super) fn labels_of<'a>(site: &SiteInput<'a>, region: &str) -> Cow<'a, BTreeMap<String, String>> {
     if region.is_empty() {
-        return Cow::Borrowed(inputs.site.labels);
+        return Cow::Borrowed(site.labels);
     }
-    let mut labels = inputs.site.labels.clone();
+    let mut labels = site.labels.clone();
     labels.insert(REGION_LABEL.to_owned(), region.to_owned());
     Cow::Owned(labels)
 }
@@ -94,7 +94,7 @@ pub(super) fn site_spec<'a>(inputs: &Inputs<'a>) -> Result<SiteSpec<'a>, Failure
 /// Selects and sorts the objects that apply to the site.
 pub(super) fn select<'a>(inputs: &'a Inputs<'a>) -> Result<Selected<'a>, Failure> {
     let spec = site_spec(inputs)?;
-    let labels = labels_of(inputs, spec.region);
+    let labels = labels_of(&inputs.site, spec.region);
     let profiles = inputs.profiles.iter().map(|input| select_profile(input, &labels, &inputs.claims));
     let overrides = inputs
         .overrides

@@ -179,7 +179,7 @@ pub fn why_not(inputs: &Inputs<'_>, profile: &str) -> WhyNot {
         Ok(lifecycle) => return WhyNot::Lifecycle(lifecycle),
         Err(error) => return WhyNot::Invalid(error.to_string()),
     }
-    let labels = labels_of(inputs, site.region);
+    let labels = labels_of(&inputs.site, site.region);
     match ProfileSpec::read_selector(input.spec) {
         Err(error) => WhyNot::Invalid(error.to_string()),
         Ok(selector) => match selector.matches_site(&labels, &inputs.claims) {

@@ -279,12 +279,40 @@ const ARTIFACT: &[Field] = &[
 const ROLLOUT: &[Field] = &[
     required("subject", Fields(SUBJECT), "The app or profile that moves."),
     required("coordinator", Checked(check_name), "The hub that moves it."),
-    field("selector", Selector, "The sites it may touch."),
-    field("waves", List(&Fields(WAVE)), "In order."),
-    field("budget", Map(&Portion), "How many failures stop it."),
-    field("offlinePolicy", Word(&["SkipAndCatchUp", "Wait"]), "Offline never counts as failed."),
-    field("onFailure", Word(&["Pause", "Rollback"]), "The action when the budget is spent."),
-    field("state", Word(&["Run", "Pause", "Abort"]), "The state that operators want."),
+    field(
+        "selector",
+        Selector,
+        "The sites it may touch. If it leaves some out, only promoted: All finishes it.",
+    ),
+    field("waves", List(&Fields(WAVE)), "In order. A further wave takes the sites that they leave out."),
+    field("budget", Map(&Portion), "maxFailed: how many of the admitted sites may fail; 0 unless given."),
+    field("disruptionBudgets", List(&Fields(DISRUPTION)), "How many sites of each group stay up."),
+    field(
+        "progressDeadline",
+        Checked(check_duration),
+        "A connected site fails if it reports no result for so long; 10m unless given.",
+    ),
+    field(
+        "offlinePolicy",
+        Word(&["SkipAndCatchUp", "Wait"]),
+        "Whether a wave waits for offline sites; by default it does not. They never count as failed.",
+    ),
+    field(
+        "onFailure",
+        Word(&["Pause", "Rollback"]),
+        "The action when the budget is spent; Pause unless given.",
+    ),
+    field(
+        "state",
+        Word(&["Run", "Pause", "Abort", "Undo"]),
+        "The state that operators want; Run unless given.",
+    ),
+    field("promoted", Text, "The last wave that needs no more soak time or approval. All finishes at once."),
+    field(
+        "takeoverAfter",
+        Checked(check_duration),
+        "Another hub takes over after so long without the coordinator; never unless given.",
+    ),
     field(
         "previousCoordinator",
         Checked(check_name),
@@ -301,16 +329,27 @@ const SUBJECT: &[Field] = &[
     required("name", Checked(check_name), "Its name."),
     field("channel", Text, "The channel that moves, for an App."),
     field("to", Text, "The version to move to, for an App."),
-    field("toRevision", Text, "The revision to move to, for a Profile."),
+    field("toRevision", Text, "The revision to move to, for a Profile; its newest unless given."),
 ];
 
 const WAVE: &[Field] = &[
     required("name", Checked(check_dns_label), "The name of the wave."),
     field("selector", Selector, "Its sites."),
-    field("matchRest", Boolean, "All sites that no earlier wave took."),
+    field("matchRest", Boolean, "All sites that no earlier wave took, as without a selector."),
+    field("upTo", Portion, "How many of its sites run the target at its end; all unless given."),
     field("maxConcurrent", Portion, "How many sites at a time."),
     field("soak", Checked(check_duration), "How long to watch before the next wave."),
     field("approval", Word(&["Manual", "Automatic"]), "Whether a person starts the next wave."),
+];
+
+const DISRUPTION: &[Field] = &[
+    required(
+        "groupBy",
+        List(&Checked(check_label_key)),
+        "Sites with equal values of these labels are a group.",
+    ),
+    field("minAvailable", Portion, "How many sites of each group stay up."),
+    field("maxUnavailable", Portion, "How many sites of each group may be down."),
 ];
 
 const DRIFT: &[Field] = &[
@@ -320,9 +359,15 @@ const DRIFT: &[Field] = &[
     field("observed", Text, "The hash of the observed configuration."),
     field("firstObserved", Checked(check_time), "When it was first seen."),
     field("lastObserved", Checked(check_time), "When it was last seen."),
-    field("items", List(&Open), "Path, desired and observed of each difference."),
+    field(
+        "items",
+        List(&Open),
+        "Source, path, desired, observed, mode, firstSeen and lastSeen of each difference.",
+    ),
     field("total", Integer(0, i64::MAX), "How many differences there are."),
     field("truncated", Boolean, "Whether items is incomplete."),
+    field("restored", Integer(0, i64::MAX), "How often the edge restored the configuration."),
+    field("past", List(&Open), "The last differences that ended, each with its outcome."),
     field("ignore", Paths, "Paths that are not compared."),
 ];
 
