@@ -5,12 +5,15 @@
 //! written. An edge writes JSON, YAML and lines as files.
 
 mod env;
+mod env_reading;
 
 use driftless_core::resolve::path::{Path, PathError};
 use driftless_core::schema::names::{check_dns_label, check_name};
 use serde_json::{Map, Value, json};
 
-use crate::yaml::to_yaml;
+use crate::yaml::{Mode, each_document, to_yaml};
+
+pub use env_reading::read_env_back;
 
 /// Maximum size of a ConfigMap's content, in bytes, as Kubernetes sets it.
 pub const CONFIG_MAP_BYTES_MAX: usize = 1 << 20;
@@ -108,6 +111,16 @@ pub fn to_json(plain: &Value) -> String {
 /// Writes a configuration as `KEY=value` lines.
 pub fn to_env(plain: &Value) -> String {
     env::to_env(plain)
+}
+
+/// Reads a configuration from JSON or YAML that a person or a program wrote. Returns `None` unless it is one map.
+pub fn read_back(bytes: &[u8]) -> Option<Value> {
+    let read = [Mode::Strict, Mode::Lenient].into_iter().find_map(|mode| {
+        let mut documents = vec![];
+        each_document("", bytes, mode, &mut |document| documents.push(document.value)).ok()?;
+        documents.pop().filter(|_| documents.is_empty())
+    });
+    read.filter(Value::is_object)
 }
 
 /// Returns the configuration as if the values below a path were all.

@@ -41,6 +41,13 @@ pub fn parse_duration(text: &str) -> Option<u64> {
     (!text.is_empty()).then_some(total)
 }
 
+/// Formats a duration in Go's format, without rounding.
+pub fn exact_duration(milliseconds: u64) -> String {
+    let mut units = [(3_600_000, "h"), (60_000, "m"), (1_000, "s")].into_iter();
+    let (length, unit) = units.find(|(length, _)| milliseconds.is_multiple_of(*length)).unwrap_or((1, "ms"));
+    format!("{}{unit}", milliseconds / length)
+}
+
 /// Formats a duration for people, with at most two units, as kubectl prints ages: `45s`, `3m10s`, `5h`,
 /// `2d3h`.
 pub fn human_duration(milliseconds: u64) -> String {

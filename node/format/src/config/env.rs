@@ -75,7 +75,7 @@ fn walk<'v>(value: &'v Value, path: &mut Vec<&'v str>, visit: &mut dyn FnMut(&[&
     }
 }
 
-fn variable_name(prefix: &str, path: &[&str]) -> String {
+pub(super) fn variable_name(prefix: &str, path: &[&str]) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     let parts = path.iter().map(|part| part.chars().map(plain).collect::<String>());
     std::iter::once(prefix.to_owned()).chain(parts).collect::<Vec<_>>().join("_")
