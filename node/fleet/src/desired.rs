@@ -38,6 +38,16 @@ pub fn survey(
     site: &str,
     relevant: &mut Relevant,
 ) -> Result<Survey, StoreError> {
+    survey_with_inputs(held, namespace, site, relevant).map(|(survey, _)| survey)
+}
+
+/// Surveys as [`survey`] does, and also returns the objects that may matter to the site.
+pub fn survey_with_inputs(
+    held: &Replica,
+    namespace: &str,
+    site: &str,
+    relevant: &mut Relevant,
+) -> Result<(Survey, Option<NamespaceInputs>), StoreError> {
     let own = Scope::site(namespace, site);
     let mut interest: BTreeSet<Scope> = [Scope::fleet(), Scope::profiles(namespace), own].into();
     let entries = Scope::entries(namespace, site);
@@ -48,14 +58,14 @@ pub fn survey(
         Ok(document) => SiteFacts::collect(held, &document)?,
         Err(_) => None,
     };
-    let Some(facts) = facts else { return Ok(Survey { site: None, interest }) };
+    let Some(facts) = facts else { return Ok((Survey { site: None, interest }, None)) };
     let collected = NamespaceInputs::collect_for(held, &facts, relevant)?;
     let inputs = collected.inputs(&facts);
     let resolution = resolve(&inputs);
     // An invalid name has no scope; resolution reports the error.
     let scope = |app: &str| Some(Document::new(Kind::App, namespace, app).ok()?.scope());
     interest.extend(wanted_apps(&inputs, &resolution).into_iter().filter_map(scope).take(APPS_MAX));
-    Ok(Survey { site: Some((facts, resolution)), interest })
+    Ok((Survey { site: Some((facts, resolution)), interest }, Some(collected)))
 }
 
 fn wanted_apps<'i>(inputs: &Inputs<'i>, resolution: &Resolution) -> BTreeSet<&'i str> {

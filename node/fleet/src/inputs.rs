@@ -5,7 +5,9 @@
 //! overrides. [`driftless_core::resolve`] merges the layers. This module reads no clock: an event records
 //! that an override is over.
 
+pub(crate) mod archive;
 mod as_of;
+mod object;
 mod one_site;
 mod pinned_revisions;
 mod read_model;
@@ -17,16 +19,21 @@ use std::sync::Arc;
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
+use driftless_core::resolve::moves::{Move, Moves};
 use driftless_core::resolve::{Inputs, ObjectInput, Reach, Reaching, SiteInput, Subject};
 use driftless_core::store::StoreError;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::override_expiry::lifetime_end;
+use crate::site_reports::TAKEN_UP;
+use object::Object;
 
 pub use as_of::{Forgotten, PastDocuments};
 pub use one_site::Relevant;
 pub use pinned_revisions::pin;
-pub use pinned_revisions::{Pins, applying_state};
+pub(crate) use pinned_revisions::spec_at;
+pub use pinned_revisions::{Pins, applying_state, state_at};
 // The name of the first release, kept so that programs that use it still compile.
 #[doc(hidden)]
 pub use read_model::ReadModel as KeptInputs;
@@ -60,23 +67,17 @@ pub struct SiteFacts {
     claims: BTreeMap<String, String>,
     /// Expired overrides by name, with the `expiresAt` that has passed, as the site reports them.
     expired: BTreeMap<String, String>,
+    taken_up: BTreeMap<String, u64>,
     stamp: [u64; 2],
 }
 
 /// The objects of one namespace, prepared for resolving many of its sites.
 #[derive(Debug, Clone)]
 pub struct ManyInputs<'a> {
-    namespace: &'a str,
+    moving_profiles: Vec<&'a Object>,
+    moving_apps: Vec<&'a Object>,
     local_written_ms: &'a BTreeMap<String, u64>,
     objects: Reaching<'a>,
-}
-
-#[derive(Debug, Clone)]
-struct Object {
-    name: String,
-    version: u64,
-    /// A map with the key `spec`.
-    root: Arc<Value>,
 }
 
 impl NamespaceInputs {
@@ -117,15 +118,16 @@ impl NamespaceInputs {
     ) -> Result<Self, StoreError> {
         let mut desired = Self::nothing(namespace);
         for (kind, objects) in [(Kind::App, &mut desired.apps), (Kind::Release, &mut desired.releases)] {
-            let views = replica.list(kind, Some(namespace), &BTreeMap::new())?;
-            objects.extend(views.into_iter().map(Object::of));
+            for view in replica.list(kind, Some(namespace), &BTreeMap::new())? {
+                objects.push(pins.applying(replica, view)?);
+            }
         }
         let documents: Vec<Document> = documents.into_iter().collect();
         replica.get_each(&documents, &mut |view| {
             let document = view.document.clone();
             if document.kind() == Kind::Profile {
                 let profile = pins.applying(replica, view)?;
-                if matters(Reach::of_profile(&profile.root["spec"])) {
+                if profile.specs().any(|spec| matters(Reach::of_profile(spec))) {
                     desired.profiles.push(profile);
                 } else {
                     pins.forget(&document);
@@ -159,9 +161,19 @@ impl NamespaceInputs {
         &mut self,
         replica: &Replica,
         document: &Document,
-        resource: Option<Value>,
+        mut resource: Option<Value>,
         pins: &mut Pins,
     ) -> Result<(), StoreError> {
+        // Rollouts go on through a change that leaves their base alone.
+        if let (Some(resource), Some(moves)) =
+            (resource.as_mut().filter(|new| new.is_object()), self.moves(document))
+        {
+            let changed = Moves::of(resource);
+            if moves.all().iter().all(|found| moves.written(&found.slot) == changed.written(&found.slot)) {
+                resource["status"] =
+                    replica.get(document)?.map_or(Value::Null, |view| view.resource["status"].clone());
+            }
+        }
         let view =
             |resource| View { document: document.clone(), resource: Arc::new(resource), version: u64::MAX };
         let object = resource.map(|resource| pins.applying(replica, view(resource))).transpose()?;
@@ -187,6 +199,36 @@ impl NamespaceInputs {
     /// Returns the spec of an object, at the revision that applies.
     pub fn spec(&self, document: &Document) -> Option<&Value> {
         self.object(document).map(|object| &object.root["spec"])
+    }
+
+    /// Returns each spec of an object that some site may run. Rollouts make several.
+    pub fn specs(&self, document: &Document) -> impl Iterator<Item = &Value> + use<'_> {
+        self.object(document).into_iter().flat_map(Object::specs)
+    }
+
+    /// Returns the moves of a profile or an app, if it has any.
+    pub fn moves(&self, document: &Document) -> Option<&Moves> {
+        Some(&self.object(document)?.moving.as_ref()?.moves)
+    }
+
+    /// Returns the revision or version that a site runs in a slot, if the object has moves.
+    pub fn content_at(&self, document: &Document, slot: &str, site: &SiteFacts) -> Option<&str> {
+        let moves = self.moves(document)?;
+        Some(site.admitted(moves, slot).map_or(moves.base(slot), |found| &found.to))
+    }
+
+    /// Returns kind, name and moves of each object that has moves.
+    pub fn moving(&self) -> impl Iterator<Item = (Kind, &str, &Moves)> {
+        let profiles = self.profiles.iter().map(|profile| (Kind::Profile, profile));
+        let all = profiles.chain(self.apps.iter().map(|app| (Kind::App, app)));
+        all.filter_map(|(kind, object)| Some((kind, &*object.name, &object.moving.as_ref()?.moves)))
+    }
+
+    /// Returns the profiles with these names as they are written, in that order.
+    pub fn profiles<'n>(&self, names: impl Iterator<Item = &'n str>) -> Vec<Arc<Value>> {
+        let by_name: BTreeMap<&str, &Object> =
+            self.profiles.iter().map(|object| (&*object.name, object)).collect();
+        names.filter_map(|name| Some(Arc::clone(&by_name.get(name)?.written))).collect()
     }
 
     fn object(&self, document: &Document) -> Option<&Object> {
@@ -240,9 +282,9 @@ impl NamespaceInputs {
         let overrides = self.selector_overrides.iter().chain(own.into_iter().flatten()).map(Object::input);
         let overrides = overrides.filter(|object| !is_over(object));
         Inputs {
-            profiles: self.profiles.iter().map(Object::input).collect(),
+            profiles: self.profiles.iter().map(|profile| profile.input_at(site)).collect(),
             overrides: overrides.collect(),
-            apps: self.apps.iter().map(Object::input).collect(),
+            apps: self.apps.iter().flat_map(|app| app.targets_at(site).chain([app.input()])).collect(),
             releases: self.releases.iter().map(Object::input).collect(),
             ..self.bare(site)
         }
@@ -252,12 +294,7 @@ impl NamespaceInputs {
     /// site.
     pub fn bare<'a>(&'a self, site: &'a SiteFacts) -> Inputs<'a> {
         Inputs {
-            site: SiteInput {
-                namespace: &self.namespace,
-                name: site.document.name(),
-                labels: &site.labels,
-                spec: &site.resource["spec"],
-            },
+            site: site.input(),
             profiles: Vec::new(),
             overrides: Vec::new(),
             apps: Vec::new(),
@@ -268,12 +305,16 @@ impl NamespaceInputs {
 
     /// Prepares the objects for resolving many sites, and reads each selector only once.
     pub fn of_many(&self) -> ManyInputs<'_> {
-        let [profiles, apps, releases] = [&self.profiles, &self.apps, &self.releases]
-            .map(|objects| objects.iter().map(Object::input).collect());
+        let [apps, releases] =
+            [&self.apps, &self.releases].map(|objects| objects.iter().map(Object::input).collect());
+        let (moving_profiles, still): (Vec<_>, _) =
+            self.profiles.iter().partition(|profile| profile.moving.is_some());
+        let profiles = still.into_iter().map(Object::input).collect();
         let own = self.site_overrides.values().flatten();
         let overrides = self.selector_overrides.iter().chain(own).map(Object::input).collect();
         ManyInputs {
-            namespace: &self.namespace,
+            moving_profiles,
+            moving_apps: self.apps.iter().filter(|app| app.moving.is_some()).collect(),
             local_written_ms: &self.local_written_ms,
             objects: Reaching::new(profiles, overrides, apps, releases),
         }
@@ -282,15 +323,14 @@ impl NamespaceInputs {
     /// Returns whether any profile declares a variable.
     pub fn declares(&self, variable: &str) -> bool {
         let declared =
-            |object: &Object| object.root["spec"]["variables"].as_array().cloned().unwrap_or_default();
-        self.profiles.iter().flat_map(declared).any(|declared| declared["name"] == variable)
+            self.profiles.iter().flat_map(Object::specs).filter_map(|spec| spec["variables"].as_array());
+        declared.flatten().any(|declared| declared["name"] == variable)
     }
 
     /// Returns whether any profile enforces a path.
     pub fn enforces(&self) -> bool {
-        let enforced =
-            |object: &Object| object.root.pointer("/spec/enforced").and_then(Value::as_array).cloned();
-        self.profiles.iter().filter_map(enforced).any(|paths| !paths.is_empty())
+        let mut specs = self.profiles.iter().flat_map(Object::specs);
+        specs.any(|spec| spec["enforced"].as_array().is_some_and(|paths| !paths.is_empty()))
     }
 
     /// Returns a hash over everything that the resolution of a site depends on. Within one replica, equal
@@ -343,13 +383,9 @@ impl<'a> ManyInputs<'a> {
     where
         'a: 's,
     {
-        let input = SiteInput {
-            namespace: self.namespace,
-            name: site.document.name(),
-            labels: &site.labels,
-            spec: &site.resource["spec"],
-        };
-        let mut inputs = self.objects.inputs(input, site.claims.clone());
+        let mut inputs = self.objects.inputs(site.input(), site.claims.clone());
+        inputs.profiles.extend(self.moving_profiles.iter().map(|profile| profile.input_at(site)));
+        inputs.apps.extend(self.moving_apps.iter().flat_map(|app| app.targets_at(site)));
         if !site.expired.is_empty() {
             inputs.overrides.retain(|object| !site.says_is_over(object, self.local_written_ms));
         }
@@ -387,7 +423,38 @@ impl SiteFacts {
         let said = |field| text_map(report.as_deref().and_then(|report| report.pointer(field)));
         let claims = said("/status/claims");
         let expired = said("/status/expired");
-        Self { document, resource, report, labels, claims, expired, stamp }
+        let taken_up =
+            report.as_deref().and_then(|report| BTreeMap::deserialize(&report["status"][TAKEN_UP]).ok());
+        Self {
+            document,
+            resource,
+            report,
+            labels,
+            claims,
+            expired,
+            taken_up: taken_up.unwrap_or_default(),
+            stamp,
+        }
+    }
+
+    /// Returns the properties that selectors use.
+    pub fn subject(&self) -> Subject<'_> {
+        Subject::new(self.input(), &self.claims)
+    }
+
+    /// Returns the moves that the site took up: see [`TAKEN_UP`].
+    pub fn taken_up(&self) -> &BTreeMap<String, u64> {
+        &self.taken_up
+    }
+
+    /// Returns the move whose target the site runs in a slot.
+    pub fn admitted<'m>(&self, moves: &'m Moves, slot: &str) -> Option<&'m Move> {
+        moves.admitting(slot, &self.subject(), &self.taken_up)
+    }
+
+    fn input(&self) -> SiteInput<'_> {
+        let Self { document, labels, resource, .. } = self;
+        SiteInput { namespace: document.namespace(), name: document.name(), labels, spec: &resource["spec"] }
     }
 
     /// Returns the passed `expiresAt` of an override, as the site reports it.
@@ -409,16 +476,6 @@ impl SiteFacts {
     }
 }
 
-impl Object {
-    fn of(view: View) -> Self {
-        Self { name: view.document.name().to_owned(), version: view.version, root: view.resource }
-    }
-
-    fn input(&self) -> ObjectInput<'_> {
-        ObjectInput { name: &self.name, spec: &self.root["spec"] }
-    }
-}
-
 /// Returns the profiles and overrides of a namespace, by kind and name.
 fn deciding(replica: &Replica, namespace: &str) -> impl Iterator<Item = Document> {
     let names = |kind| replica.names(kind, Some(namespace), &BTreeMap::new());
@@ -432,143 +489,4 @@ fn text_map(value: Option<&Value>) -> BTreeMap<String, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use driftless_core::replica::{ChangeRequest, Write};
-    use driftless_core::resolve::resolve;
-    use driftless_core::store::MemoryStore;
-    use driftless_core::testing;
-
-    use serde_json::json;
-
-    use super::*;
-    use crate::override_expiry::Expiries;
-
-    pub(super) const NOW_MS: u64 = 1_795_356_000_000;
-
-    pub(super) fn fleet() -> Replica<MemoryStore> {
-        let mut replica = testing::open(MemoryStore::new(), testing::AUTHORITY, 1);
-        put(
-            &mut replica,
-            Kind::Site,
-            "store-17",
-            json!({"metadata": {"labels": {"class": "store"}}, "spec": {"region": "eu"}}),
-        );
-        put(&mut replica, Kind::Profile, "base", profile(2, ""));
-        let elsewhere =
-            json!({"priority": 200, "selector": {"matchLabels": {"class": "tower"}}, "values": {}});
-        put(&mut replica, Kind::Profile, "towers", json!({"spec": elsewhere}));
-        replica
-    }
-
-    pub(super) fn profile(replicas: u64, pin: &str) -> Value {
-        json!({"spec": {
-            "priority": 100,
-            "selector": {"matchLabels": {"class": "store"}},
-            "revision": pin,
-            "values": {"pos": {"replicas": replicas}},
-        }})
-    }
-
-    pub(super) fn put(replica: &mut Replica<MemoryStore>, kind: Kind, name: &str, mut resource: Value) {
-        resource["apiVersion"] = json!("driftless.dev/v1");
-        resource["kind"] = json!(kind.name());
-        resource["metadata"]["name"] = json!(name);
-        let document = Document::new(kind, "acme", name).unwrap();
-        replica.write(Write::new(document, ChangeRequest::Put(resource), "mia", NOW_MS)).unwrap();
-        replica.commit().unwrap();
-    }
-
-    pub(super) fn replicas(replica: &Replica<MemoryStore>) -> Value {
-        let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
-        let site = SiteFacts::collect(replica, &site).unwrap().unwrap();
-        let desired = NamespaceInputs::collect(replica, "acme", &mut Pins::default()).unwrap();
-        let resolution = resolve(&desired.inputs(&site));
-        assert_eq!(resolve(&desired.of_many().inputs(&site)), resolution);
-        let reaching = NamespaceInputs::collect_for(replica, &site, &mut Relevant::default()).unwrap();
-        assert_eq!(resolve(&reaching.inputs(&site)), resolution);
-        assert!(
-            reaching.profiles.iter().all(|profile| profile.name != "towers"),
-            "inputs of other namespaces are dropped"
-        );
-        assert_eq!(resolution.failed, None);
-        resolution.values["pos"]["replicas"].clone()
-    }
-
-    #[test]
-    fn a_local_override_ends_when_the_site_says_so_and_not_by_a_clock() {
-        let mut replica = fleet();
-        let site = |lifetime: &str| {
-            let allowed = json!({"allow": true, "maxTTL": lifetime, "paths": ["pos.replicas"]});
-            json!({"metadata": {"labels": {"class": "store"}}, "spec": {"localOverride": allowed}})
-        };
-        put(&mut replica, Kind::Site, "store-17", site("72h"));
-        let spec = json!({"values": {"pos": {"replicas": 9}}, "reason": "queue", "permanent": true});
-        let local = |spec: &Value| json!({"spec": spec});
-        put(&mut replica, Kind::Override, "store-17.local", local(&spec));
-        assert_eq!(replicas(&replica), 9);
-        let ends = |replica: &Replica<MemoryStore>| {
-            let ends = Expiries::collect(replica, Some("acme"), Some("store-17")).unwrap();
-            let ends = ends.passed(u64::MAX).map(|(_, text)| text.to_owned()).collect::<Vec<_>>();
-            ends.concat()
-        };
-        let end = ends(&replica);
-        assert_eq!(end, "2026-11-25T14:00:00Z", "72 hours after it was written");
-        put(
-            &mut replica,
-            Kind::SiteStatus,
-            "store-17",
-            json!({"status": {"expired": {"store-17.local": end}}}),
-        );
-        assert_eq!(replicas(&replica), 2);
-
-        // An extension or a new write brings the override back, until the site reports its new end as passed.
-        put(&mut replica, Kind::Site, "store-17", site("96h"));
-        assert_eq!((replicas(&replica), ends(&replica).as_str()), (json!(9), "2026-11-26T14:00:00Z"));
-        let mut sooner = spec.clone();
-        sooner["expiresAt"] = json!("2026-11-23T00:00:00Z");
-        sooner.as_object_mut().unwrap().remove("permanent");
-        put(&mut replica, Kind::Override, "store-17.local", local(&sooner));
-        assert_eq!(ends(&replica), "2026-11-23T00:00:00Z");
-    }
-
-    #[test]
-    fn an_override_of_many_sites_ends_at_the_site_that_says_so_until_it_is_extended() {
-        let mut replica = fleet();
-        let sale = |end: &str| {
-            let selector = json!({"matchLabels": {"class": "store"}});
-            json!({"spec": {"values": {"pos": {"replicas": 9}}, "reason": "sale", "expiresAt": end, "selector": selector}})
-        };
-        put(&mut replica, Kind::Override, "sale", sale("2026-11-23T00:00:00Z"));
-        assert_eq!(replicas(&replica), 9);
-        let said = json!({"status": {"expired": {"sale": "2026-11-23T00:00:00Z"}}});
-        put(&mut replica, Kind::SiteStatus, "store-17", said);
-        assert_eq!(replicas(&replica), 2);
-        put(&mut replica, Kind::Override, "sale", sale("2026-11-24T00:00:00Z"));
-        assert_eq!(replicas(&replica), 9);
-    }
-
-    #[test]
-    fn a_stamp_changes_with_whatever_the_site_depends_on() {
-        let mut replica = fleet();
-        let stamp = |replica: &Replica<MemoryStore>| {
-            let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
-            let site = SiteFacts::collect(replica, &site).unwrap().unwrap();
-            NamespaceInputs::collect(replica, "acme", &mut Pins::default()).unwrap().stamp(&site)
-        };
-        let mut last = stamp(&replica);
-        let other = json!({"spec": {"values": {"a": 1}, "reason": "r", "permanent": true}});
-        put(&mut replica, Kind::Override, "store-18.other", other.clone());
-        assert_eq!(stamp(&replica), last);
-        for (kind, name, resource) in [
-            (Kind::Profile, "base", profile(5, "")),
-            (Kind::Override, "store-17.own", other),
-            (Kind::SiteStatus, "store-17", json!({"status": {"claims": {"gpu": "a100"}}})),
-            (Kind::App, "pos", json!({"spec": {"channels": {"stable": "1"}}})),
-        ] {
-            put(&mut replica, kind, name, resource);
-            assert_ne!(stamp(&replica), last, "{kind}");
-            last = stamp(&replica);
-        }
-    }
-}
+mod tests;

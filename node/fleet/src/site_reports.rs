@@ -11,6 +11,15 @@ use serde_json::Value;
 /// Fields in which a node reports its configuration.
 pub const FIELDS: [&str; 4] = ["active", "desired", "hook", "conditions"];
 
+/// Condition that tells whether the application works. Each node that knows rollouts reports it.
+pub const HEALTHY: &str = "Healthy";
+/// Condition that tells whether a node found drift.
+pub const COMPLIANT: &str = "Compliant";
+/// Reason of a node that waits for its maintenance window.
+pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
+/// Field of the status that all nodes share: the moves that the site took up, by id, numbered in that order.
+pub const TAKEN_UP: &str = "takenUp";
+
 /// The report of one node.
 #[derive(Debug, Clone, Copy)]
 pub struct Report<'a> {

@@ -5,6 +5,7 @@
 //! revisions: a revision names its content, whenever it was written.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use driftless_core::document::{DocumentState, RebuildError};
@@ -26,8 +27,13 @@ pub struct PastDocuments {
 /// Knowledge about a document at the past time.
 #[derive(Debug)]
 enum Was {
-    /// The state is known. A profile with a pin also has the pinned revision.
-    So { state: Arc<DocumentState>, version: u64, pinned: Option<Pinned> },
+    /// The state is known. A profile also has the states of earlier revisions that sites ran.
+    So {
+        state: Arc<DocumentState>,
+        version: u64,
+        object: Option<Object>,
+        revisions: BTreeMap<String, Arc<DocumentState>>,
+    },
     /// A checkpoint replaced the events of that time.
     Forgotten { since_ms: u64 },
 }
@@ -53,9 +59,18 @@ impl PastDocuments {
         let was = match as_of(history, self.time_ms) {
             Ok(None) => return Ok(()),
             Ok(Some(past)) => {
-                let view = past.view(&document).filter(|_| document.kind() == Kind::Profile);
-                let pinned = view.and_then(|view| Some(pinned(&view, history, &pin(&view.resource)?)));
-                Was::So { state: Arc::new(past.state), version: past.version, pinned }
+                let mut revisions = BTreeMap::new();
+                let view =
+                    past.view(&document).filter(|_| matches!(document.kind(), Kind::Profile | Kind::App));
+                let object = view.map(|view| {
+                    let Ok(object) = Object::applying(&view, |wanted| {
+                        let Pinned { root, state } = pinned(&view, history, wanted);
+                        revisions.extend(state.map(|state| (wanted.to_owned(), state)));
+                        Ok::<_, Infallible>(root)
+                    });
+                    object
+                });
+                Was::So { state: Arc::new(past.state), version: past.version, object, revisions }
             }
             Err(PastError::Forgotten { since_ms }) => Was::Forgotten { since_ms },
             Err(PastError::Rebuild(error)) => return Err(error),
@@ -77,9 +92,19 @@ impl PastDocuments {
 
     /// Returns the state that applied to sites. For a pinned profile, it is that of the pinned revision.
     pub fn applying_state(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, Forgotten> {
+        let pin = self.view(document)?.and_then(|view| pin(&view.resource));
+        self.state_at(document, &pin.unwrap_or_default())
+    }
+
+    /// Returns the state of a profile at a revision that some site ran.
+    pub fn state_at(
+        &self,
+        document: &Document,
+        revision: &str,
+    ) -> Result<Option<Arc<DocumentState>>, Forgotten> {
         match self.documents.get(document) {
-            Some(Was::So { pinned: Some(Pinned { state: Some(state), .. }), .. }) => {
-                Ok(Some(Arc::clone(state)))
+            Some(Was::So { revisions, .. }) if revisions.contains_key(revision) => {
+                Ok(revisions.get(revision).cloned())
             }
             _ => self.state(document),
         }
@@ -105,8 +130,8 @@ impl PastDocuments {
 
     /// Returns the inputs for resolving one site, or `None` if the site did not exist.
     ///
-    /// A checkpoint may have replaced the site's own reports. This fails only if claims in those reports
-    /// matter. Otherwise each of the site's own overrides counts as over from its end on.
+    /// A checkpoint may have replaced the site's own reports. This fails only if claims or rollouts
+    /// depend on them. Otherwise each of the site's own overrides counts as over from its end on.
     pub fn inputs(&self, site: &Document) -> Result<Option<(NamespaceInputs, SiteFacts)>, Forgotten> {
         let Some(view) = self.view(site)? else { return Ok(None) };
         let objects = |kind| -> Result<Vec<Object>, Forgotten> {
@@ -136,7 +161,7 @@ impl PastDocuments {
             Err(_) => Ok(None),
         };
         let report = match report {
-            Err(forgotten) if desired.asks_for_claims() => return Err(forgotten),
+            Err(forgotten) if desired.asks_for_claims() || desired.has_targets() => return Err(forgotten),
             Err(_) => {
                 // Sites report an override as over at its end, but the exact time of the report is not known.
                 desired.leave_out_over(site, &view.resource, self.time_ms);
@@ -150,9 +175,7 @@ impl PastDocuments {
 
     fn applying(&self, view: View) -> Object {
         match self.documents.get(&view.document) {
-            Some(Was::So { pinned: Some(pinned), .. }) => {
-                Object { root: Arc::clone(&pinned.root), ..Object::of(view) }
-            }
+            Some(Was::So { object: Some(object), .. }) => object.clone(),
             _ => Object::of(view),
         }
     }
@@ -168,6 +191,11 @@ impl NamespaceInputs {
             let written_ms = local_ms.filter(|_| is_local);
             end_of(&object.root["spec"], written_ms, resource).is_none_or(|(at_ms, _)| at_ms > time_ms)
         });
+    }
+
+    /// Returns whether a site may have taken up the target of a rollout.
+    fn has_targets(&self) -> bool {
+        self.profiles.iter().chain(&self.apps).any(|object| object.specs().nth(1).is_some())
     }
 
     /// Returns whether any object depends on claims that sites report.

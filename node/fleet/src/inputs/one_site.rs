@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::Replica;
 
-use super::{NamespaceInputs, Object, Pins, SiteFacts, deciding};
+use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
 use crate::follower::Follower;
 
 /// Profiles and overrides that may matter to one site, as of the last survey; empty before the first.
@@ -49,7 +49,15 @@ impl Relevant {
                     document.namespace() == namespace
                         && matches!(document.kind(), Kind::Profile | Kind::Override)
                 };
-                changed.filter(decides).chain(&self.documents).cloned().collect()
+                let with_origin = |changed: &Document| {
+                    [archive::origin(changed).map(|(profile, _)| profile), Some(changed.clone())]
+                };
+                changed
+                    .filter(decides)
+                    .flat_map(with_origin)
+                    .flatten()
+                    .chain(self.documents.iter().cloned())
+                    .collect()
             }
         };
         // The name of a profile may have a dot, but names no owner.

@@ -13,7 +13,7 @@ use driftless_core::resolve::{UNKNOWN_REVISION, revision};
 use driftless_core::store::StoreError;
 use serde_json::{Value, json};
 
-use super::Object;
+use super::{Object, archive};
 
 /// Maximum number of remembered pinned revisions.
 const PINS_MAX: usize = 1_024;
@@ -33,30 +33,36 @@ struct Found {
 impl Pins {
     /// Returns an object as it applies to sites. A profile with a pin has the content of the pinned revision.
     pub(super) fn applying(&mut self, replica: &Replica, view: View) -> Result<Object, StoreError> {
-        let is_profile = view.document.kind() == Kind::Profile;
-        let Some(pin) = pin(&view.resource).filter(|_| is_profile) else { return Ok(Object::of(view)) };
-        let key = (view.document.clone(), pin);
+        let mut version = view.version;
+        let object = Object::applying(&view, |wanted| match archived(replica, &view.document, wanted)? {
+            Some((spec, archived_at)) => {
+                version = version.max(archived_at);
+                Ok(Arc::new(json!({"spec": spec})))
+            }
+            None => self.search(replica, &view, wanted),
+        })?;
+        Ok(Object { version, ..object })
+    }
+
+    /// Finds a revision in the history of a profile, unless the last search still holds.
+    fn search(&mut self, replica: &Replica, view: &View, wanted: &str) -> Result<Arc<Value>, StoreError> {
+        let key = (view.document.clone(), wanted.to_owned());
         // A what-if question uses the stored history of the document.
         let version = replica.get(&key.0)?.map_or(0, |stored| stored.version);
         let as_of = (version, replica.authority().version());
-        let known = self.0.get(&key).filter(|found| found.as_of == as_of);
-        let root = match known {
-            Some(found) => Arc::clone(&found.root),
-            None => {
-                let history = replica.history(&key.0)?;
-                let root = pinned(&view, &history, &key.1).root;
-                if self.0.len() >= PINS_MAX {
-                    self.0.clear();
-                }
-                // A profile without history exists only in a what-if question, and the next question may
-                // bring another.
-                if !history.is_empty() {
-                    self.0.insert(key, Found { as_of, root: Arc::clone(&root) });
-                }
-                root
-            }
-        };
-        Ok(Object { root, ..Object::of(view) })
+        if let Some(found) = self.0.get(&key).filter(|found| found.as_of == as_of) {
+            return Ok(Arc::clone(&found.root));
+        }
+        let history = replica.history(&key.0)?;
+        let root = pinned(view, &history, wanted).root;
+        if self.0.len() >= PINS_MAX {
+            self.0.clear();
+        }
+        // A profile without history exists only in a what-if question, and the next question may bring another.
+        if !history.is_empty() {
+            self.0.insert(key, Found { as_of, root: Arc::clone(&root) });
+        }
+        Ok(root)
     }
 
     /// Forgets the pinned revisions of a document.
@@ -77,9 +83,35 @@ pub fn applying_state(
         return Ok(Some(state));
     }
     let Some(pin) = pin(&view::resource(document, &state)) else { return Ok(Some(state)) };
-    let history = replica.history(document)?;
-    let pinned = at_revision(document, &history, &pin);
-    Ok(Some(pinned.map_or(state, |(_, pinned)| attributed(Arc::new(pinned), &history))))
+    Ok(state_at(replica, document, &pin)?.or(Some(state)))
+}
+
+/// Returns the last state of a profile with this revision. Reads the profile's history.
+pub fn state_at(
+    replica: &Replica,
+    profile: &Document,
+    wanted: &str,
+) -> Result<Option<Arc<DocumentState>>, StoreError> {
+    let history = replica.history(profile)?;
+    Ok(at_revision(profile, &history, wanted).map(|(_, state)| attributed(Arc::new(state), &history)))
+}
+
+/// Returns the spec of a revision. An empty text stands for the newest one.
+pub(crate) fn spec_at(replica: &Replica, profile: &View, wanted: &str) -> Result<Option<Value>, StoreError> {
+    let View { document, resource, .. } = profile;
+    if revision(&resource["spec"]).starts_with(wanted) {
+        return Ok(Some(resource["spec"].clone()));
+    }
+    match archived(replica, document, wanted)? {
+        Some((spec, _)) => Ok(Some(spec)),
+        None => Ok(at_revision(document, &replica.history(document)?, wanted).map(|(spec, _)| spec)),
+    }
+}
+
+/// Returns the spec in the archive of a revision, and the version of that archive.
+fn archived(replica: &Replica, profile: &Document, wanted: &str) -> Result<Option<(Value, u64)>, StoreError> {
+    let Some(name) = archive::name(profile, wanted) else { return Ok(None) };
+    Ok(replica.get(&name)?.and_then(|view| Some((archive::unpacked(&view.resource, wanted)?, view.version))))
 }
 
 /// Returns the revision that a profile pins, unless it is the profile's current revision.

@@ -13,7 +13,7 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
-use super::{NamespaceInputs, Object, Pins, SiteFacts};
+use super::{NamespaceInputs, Object, Pins, SiteFacts, archive};
 use crate::follower::Follower;
 
 /// Maximum number of namespaces that a model holds; it then starts over. A node has fewer requests at a time, so
@@ -106,8 +106,11 @@ impl ReadModel {
             let namespace = document.namespace();
             if let Some(site) = site_of(document) {
                 self.sites.get_mut(namespace).map(|part| part.outdated.insert(site));
-            } else if matches!(document.kind(), Kind::Profile | Kind::Override | Kind::App | Kind::Release) {
-                self.objects.get_mut(namespace).map(|part| part.outdated.insert(document.clone()));
+            } else if matches!(document.kind(), Kind::Profile | Kind::Override | Kind::App | Kind::Release)
+                && let Some(part) = self.objects.get_mut(namespace)
+            {
+                part.outdated.insert(document.clone());
+                part.outdated.extend(archive::origin(document).map(|(profile, _)| profile));
             }
         }
     }

@@ -17,7 +17,7 @@ impl<'a> Reaches<'a> {
     pub fn of(before: &'a NamespaceInputs, after: &'a NamespaceInputs, objects: &'a [Document]) -> Self {
         let mut reaches = Self::default();
         for document in objects {
-            for spec in [before, after].into_iter().filter_map(|inputs| inputs.spec(document)) {
+            for spec in [before, after].into_iter().flat_map(|inputs| inputs.specs(document)) {
                 match document.kind() {
                     Kind::Profile => reaches.some.push(Reach::of_profile(spec)),
                     Kind::Override => reaches.some.push(Reach::of_override(document.name(), spec)),

@@ -1,0 +1,27 @@
+//! The hubs of the fleet, and the features that they know.
+
+use driftless_core::ids::Author;
+use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
+use driftless_core::replica::{LabelSelector, Replica};
+use driftless_core::store::StoreError;
+
+/// Returns name and key of each hub that is not revoked, by name.
+pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, StoreError> {
+    let hubs = replica.list(Kind::Hub, None, &LabelSelector::new())?.into_iter().map(|hub| {
+        let key = hub.resource["spec"]["key"].as_str().and_then(|key| key.parse().ok());
+        (hub.document.name().to_owned(), key)
+    });
+    Ok(hubs.filter(|(_, key)| key.is_none_or(|key| !replica.authority().is_revoked(&key))).collect())
+}
+
+/// Returns another hub whose status does not name this feature, if there is one.
+pub fn lacking(replica: &Replica, feature: &str) -> Result<Option<String>, StoreError> {
+    for (name, key) in enrolled(replica)? {
+        let status = Document::new(Kind::HubStatus, FLEET_NAMESPACE, &name).expect("a hub's name is valid");
+        let knows = replica.get(&status)?.is_some_and(|status| status.resource["spec"][feature] == true);
+        if !knows && key != Some(replica.author()) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}

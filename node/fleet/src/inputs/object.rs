@@ -1,0 +1,117 @@
+//! One profile, override, app or release, with each content that a site may run of it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use driftless_core::name::Kind;
+use driftless_core::replica::View;
+use driftless_core::resolve::moves::{Move, Moves, REVISION_SLOT, State};
+use driftless_core::resolve::{ObjectInput, revision};
+use serde_json::{Value, json};
+
+use super::SiteFacts;
+
+#[derive(Debug, Clone)]
+pub(super) struct Object {
+    pub(super) name: String,
+    pub(super) version: u64,
+    /// The resource as it is written.
+    pub(super) written: Arc<Value>,
+    /// The base, as a map with the key `spec`.
+    pub(super) root: Arc<Value>,
+    pub(super) moving: Option<Arc<Moving>>,
+}
+
+/// The rollouts of a profile or an app.
+#[derive(Debug)]
+pub(super) struct Moving {
+    pub(super) moves: Moves,
+    /// The target of each move, by id: its name as an input, and a map with the key `spec`.
+    targets: BTreeMap<String, (String, Arc<Value>)>,
+}
+
+impl Object {
+    /// Takes a resource as it is written.
+    pub(super) fn of(view: View) -> Self {
+        Self {
+            name: view.document.name().to_owned(),
+            version: view.version,
+            written: Arc::clone(&view.resource),
+            root: view.resource,
+            moving: None,
+        }
+    }
+
+    /// Takes a resource as it applies to sites. `find` returns an earlier revision of a profile.
+    pub(super) fn applying<E>(
+        view: &View,
+        mut find: impl FnMut(&str) -> Result<Arc<Value>, E>,
+    ) -> Result<Self, E> {
+        let mut object = Self::of(view.clone());
+        let kind = view.document.kind();
+        if !matches!(kind, Kind::Profile | Kind::App) || !view.resource["spec"].is_object() {
+            return Ok(object);
+        }
+        let mut at = |wanted: &str| {
+            if !wanted.is_empty() && !revision(&view.resource["spec"]).starts_with(wanted) {
+                return find(wanted);
+            }
+            let mut own = Arc::clone(&view.resource);
+            if own["spec"][REVISION_SLOT].as_str().unwrap_or_default() != wanted {
+                Arc::make_mut(&mut own)["spec"][REVISION_SLOT] = json!(wanted);
+            }
+            Ok(own)
+        };
+        let moves = Moves::of(&view.resource);
+        if kind == Kind::Profile {
+            object.root = at(moves.base(REVISION_SLOT))?;
+        }
+        let mut targets = BTreeMap::new();
+        for found in moves.counting() {
+            let target = match (kind, found.state) {
+                (Kind::App, State::Undo) => {
+                    let channels = &mut Arc::make_mut(&mut object.root)["spec"]["channels"];
+                    if let Some(version) = channels.get_mut(&found.slot) {
+                        *version = json!(moves.base(&found.slot));
+                    }
+                    continue;
+                }
+                (_, State::Undo) => continue,
+                (Kind::App, _) => {
+                    (format!("{}/{}", object.name, found.slot), Arc::new(json!({"spec": found.to})))
+                }
+                _ => (object.name.clone(), at(&found.to)?),
+            };
+            targets.insert(found.id.clone(), target);
+        }
+        object.moving = (!moves.all().is_empty()).then(|| Arc::new(Moving { moves, targets }));
+        Ok(object)
+    }
+
+    /// Returns the base.
+    pub(super) fn input(&self) -> ObjectInput<'_> {
+        ObjectInput { name: &self.name, spec: &self.root["spec"] }
+    }
+
+    /// Returns the revision of a profile that a site runs.
+    pub(super) fn input_at(&self, site: &SiteFacts) -> ObjectInput<'_> {
+        self.targets_at(site).next().unwrap_or_else(|| self.input())
+    }
+
+    /// Returns the targets that a site runs, one at most for each slot.
+    pub(super) fn targets_at(&self, site: &SiteFacts) -> impl Iterator<Item = ObjectInput<'_>> {
+        self.moving.iter().flat_map(move |moving| {
+            let Moving { moves, targets } = &**moving;
+            let is_run =
+                |found: &&Move| site.admitted(moves, &found.slot).is_some_and(|run| run.id == found.id);
+            let run = moves.counting().filter(is_run).filter_map(|found| targets.get(&found.id));
+            run.map(|(name, root)| ObjectInput { name, spec: &root["spec"] })
+        })
+    }
+
+    /// Returns each spec that some site may run.
+    pub(super) fn specs(&self) -> impl Iterator<Item = &Value> {
+        let targets = self.moving.iter().flat_map(|moving| moving.targets.values().map(|(_, root)| root));
+        [&self.root].into_iter().chain(targets).map(|root| &root["spec"])
+    }
+}

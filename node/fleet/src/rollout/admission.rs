@@ -1,0 +1,66 @@
+//! The part of an edge in rollouts: it records which targets it takes up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::name::Kind;
+use driftless_core::resolve::Resolution;
+use driftless_core::resolve::moves::State;
+use serde_json::Value;
+
+use crate::inputs::{NamespaceInputs, SiteFacts};
+
+/// Number of the newest moves that a site's status keeps, although this node sees none of them.
+///
+/// The profile of such a move may select the site again, or another node of the site may be further.
+const UNSEEN_MAX: u64 = 16;
+
+/// What rollouts mean for one resolution of a site.
+#[derive(Debug, Clone, Default)]
+pub struct Admission {
+    /// The new value of [`TAKEN_UP`](crate::site_reports::TAKEN_UP), if the resolution has a new target. The edge
+    /// writes it before it applies the resolution.
+    pub taken_up: Option<BTreeMap<String, u64>>,
+    /// Kind, name and target of each undone move.
+    undone: Vec<(Kind, String, String)>,
+}
+
+impl Admission {
+    /// Reads the moves of the objects that may matter to a site.
+    pub fn of(inputs: &NamespaceInputs, site: &SiteFacts, resolution: &Resolution) -> Self {
+        let mut taken_up = site.taken_up().clone();
+        let next = taken_up.values().max().map_or(1, |last| last.saturating_add(1));
+        let mut seen = BTreeSet::new();
+        let mut undone = vec![];
+        for (kind, name, moves) in inputs.moving() {
+            for found in moves.counting() {
+                seen.insert(&found.id);
+                let is_used = kind == Kind::Profile
+                    || resolution.failed.is_some()
+                    || resolution.apps[name]["channel"] == *found.slot;
+                if found.state == State::Undo {
+                    undone.push((kind, name.to_owned(), found.to.clone()));
+                } else if is_used && site.admitted(moves, &found.slot).is_some_and(|run| run.id == found.id) {
+                    taken_up.entry(found.id.clone()).or_insert(next);
+                }
+            }
+        }
+        let is_new = taken_up != *site.taken_up();
+        taken_up.retain(|id, place| seen.contains(id) || next - *place < UNSEEN_MAX);
+        Self { taken_up: is_new.then_some(taken_up), undone }
+    }
+
+    /// Returns whether the change between two configurations of an edge takes an undone target back.
+    pub fn undoes(&self, active: &Value, desired: &Value) -> bool {
+        self.undone.iter().any(|(kind, name, to)| {
+            let runs = |config: &Value| match kind {
+                Kind::App => config["apps"][name]["version"] == **to,
+                _ => config["profiles"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .any(|run| run["name"] == **name && run["revision"] == **to),
+            };
+            runs(active) && !runs(desired)
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! Writes of clients to rollouts and their subjects. Clients write no status, so the node carries it over.
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::{Replica, View};
+use driftless_core::resolve::moves::{Moves, REVISION_SLOT, State};
+use driftless_core::schema::FieldError;
+use driftless_core::store::StoreError;
+use serde_json::{Value, json};
+
+use super::programme::{PROMOTED_ALL, Programme};
+use super::record::{Phase, Rollout, driving};
+
+/// Gives a resource that is to replace `before` the status that hubs wrote.
+///
+/// Returns why the change does not go together with a rollout, if it does not.
+pub fn keep_status(
+    replica: &Replica,
+    document: &Document,
+    before: Option<&View>,
+    resource: &mut Value,
+) -> Result<Option<FieldError>, StoreError> {
+    if !matches!(document.kind(), Kind::Profile | Kind::App | Kind::Rollout) || !resource["spec"].is_object()
+    {
+        return Ok(None);
+    }
+    let kept = before.filter(|before| before.resource["status"].is_object());
+    let Some(before) = kept else {
+        // Older releases stored rollouts without effect. These have no status, and an upgrade must not start them.
+        if document.kind() == Kind::Rollout
+            && before.is_none_or(|before| before.resource["spec"] != resource["spec"])
+        {
+            resource["status"] = json!({"phase": Phase::Pending});
+        }
+        return Ok(None);
+    };
+    resource["status"] = before.resource["status"].clone();
+    if document.kind() == Kind::Rollout {
+        return Ok(of_rollout(&Rollout::of(replica, before.clone())?, &mut resource["spec"]));
+    }
+    of_subject(replica, before, resource)
+}
+
+/// A new base reaches all sites at once. It replaces rollouts that are over, and must wait for the others.
+fn of_subject(
+    replica: &Replica,
+    before: &View,
+    resource: &mut Value,
+) -> Result<Option<FieldError>, StoreError> {
+    let moves = Moves::of(&before.resource);
+    let wanted = Moves::of(resource);
+    let is_profile = before.document.kind() == Kind::Profile;
+    for moved in moves.all().iter().filter(|moved| moves.written(&moved.slot) != wanted.written(&moved.slot))
+    {
+        let slot = &moved.slot;
+        match driving(replica, before.document.namespace(), &moves, slot)? {
+            // A manifest need not know the pin that the rollout has set.
+            Some(_) if is_profile && wanted.written(slot).is_empty() => {
+                resource["spec"][REVISION_SLOT] = json!(moves.written(slot));
+            }
+            Some(rollout) => {
+                let field =
+                    if is_profile { "spec.revision".to_owned() } else { format!("spec.channels.{slot}") };
+                return Ok(refusal(
+                    &field,
+                    format!("rollout {rollout} moves it; promote, abort or undo the rollout first"),
+                ));
+            }
+            None => {
+                let patch = json!({"since": {slot: moves.next_number()}, "moves": {&moved.rollout: null}});
+                driftless_core::replica::merge_patch(&mut resource["status"], &patch);
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
+    let before = &rollout.view.resource["spec"];
+    if rollout.said("id").is_empty() {
+        return None;
+    }
+    if let Some(field) = ["subject", "selector"].into_iter().find(|field| before[field] != spec[field]) {
+        return refusal(&format!("spec.{field}"), "cannot change after the start; create another rollout");
+    }
+    if before["coordinator"] != spec["coordinator"] {
+        spec["previousCoordinator"] = before["coordinator"].clone();
+    }
+    // A manifest without a state must not resume a rollout that has stopped.
+    if let (None, Some(state)) = (spec.get("state"), before.get("state")) {
+        spec["state"] = state.clone();
+    }
+    let wanted = match Programme::read(spec) {
+        Ok(wanted) => wanted,
+        Err(why) => return refusal("spec", why),
+    };
+    if !["", PROMOTED_ALL].into_iter().chain(wanted.wave_names()).any(|name| name == wanted.promoted) {
+        return refusal("spec.promoted", format!("is neither the name of a wave nor {PROMOTED_ALL}"));
+    }
+    match wanted.state {
+        state if state == rollout.programme.state => None,
+        State::Undo if rollout.can_be_undone() => None,
+        State::Undo => {
+            refusal("spec.state", "a later change has replaced this rollout, so it cannot be undone")
+        }
+        _ if rollout.phase().is_over() => {
+            refusal("spec.state", format!("the rollout is {:?}; start another", rollout.phase()))
+        }
+        _ => None,
+    }
+}
+
+fn refusal(field: &str, message: impl Into<String>) -> Option<FieldError> {
+    Some(FieldError { field: field.to_owned(), message: message.into() })
+}

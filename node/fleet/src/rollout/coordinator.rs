@@ -1,0 +1,294 @@
+//! The coordinator: decides from the reports of sites whether a rollout waits, goes on, stops or finishes.
+//!
+//! It keeps only what it has watched itself, by a monotonic clock. After a restart, a takeover or a pause, the
+//! soak time therefore starts again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::resolve::moves::{Move, State, selects};
+
+use super::MOVES_MAX;
+use super::programme::{PROMOTED_ALL, Programme};
+use super::sites::{Progress, Site};
+use super::step::{SKIPPED_MAX, Steps};
+
+/// Moves that earlier waves leave to the last one, for sites that disruption budgets hold back.
+const MOVES_RESERVED: usize = 16;
+/// Most characters of a site's own words in a message.
+const QUOTED_CHARS_MAX: usize = 160;
+/// Advice where only an operator can end a wait.
+const PROMOTE_FULL: &str = "`rollout promote --full` moves all sites now";
+
+/// What one hub has watched of one rollout.
+#[derive(Debug, Default)]
+pub struct Coordinator {
+    step: Option<Step>,
+    /// Time since which this hub has had no link to the coordinating hub.
+    unheard_since_ms: Option<u64>,
+}
+
+/// What happened since the last move.
+#[derive(Debug)]
+struct Step {
+    moved: Move,
+    /// Sites that were admitted at the move and have not run the target yet. Later arrivals delay nothing.
+    awaited: BTreeSet<String>,
+    updating_since_ms: BTreeMap<String, u64>,
+    soaks_since_ms: Option<u64>,
+    /// Sites that failed during the soak time, with the reason. They count even if they recover.
+    failed: BTreeMap<String, String>,
+}
+
+/// What a rollout does next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Nothing moves.
+    Wait(Wait),
+    /// The hub writes this move.
+    Move(Box<Move>),
+    /// Too many sites failed. The hub writes this state and reason.
+    Stop(State, String),
+    /// The target becomes the base.
+    Finish,
+}
+
+/// Why nothing moves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wait {
+    /// The reason in one word.
+    pub reason: &'static str,
+    /// The explanation.
+    pub message: String,
+    /// The remaining soak time.
+    pub left_ms: Option<u64>,
+}
+
+impl Coordinator {
+    /// Decides on a rollout whose programme says Run. `sites` are those of the namespace, by rank.
+    pub fn decide(
+        &mut self,
+        programme: &Programme,
+        moved: &Move,
+        sites: &[Site<'_>],
+        now_ms: u64,
+    ) -> Decision {
+        if programme.promoted == PROMOTED_ALL {
+            return Decision::Finish;
+        }
+        let admitted: Vec<&Site<'_>> = sites.iter().filter(|site| site.is_admitted(moved)).collect();
+        self.step.take_if(|step| step.moved != *moved);
+        let step = self.step.get_or_insert_with(|| Step::after(moved, &admitted));
+        step.watch(programme, &admitted, now_ms);
+        let allowed = programme.failures_max(admitted.len());
+        if let Some((site, why)) = step.failed.first_key_value().filter(|_| step.failed.len() > allowed) {
+            let why: String = why.chars().take(QUOTED_CHARS_MAX).collect();
+            let count = format!(
+                "{} of {} admitted sites failed, and {allowed} may",
+                step.failed.len(),
+                admitted.len()
+            );
+            return Decision::Stop(programme.state_on_failure(), format!("{count}; {site}: {why}"));
+        }
+        if moved.state != State::Run {
+            return Decision::Move(Box::new(Move { state: State::Run, ..moved.clone() }));
+        }
+        step.go_on(&Steps { programme, moved, sites }, now_ms).unwrap_or_else(Decision::Wait)
+    }
+
+    /// Forgets what the hub has watched, because it does not coordinate a running rollout now.
+    pub fn rest(&mut self) {
+        self.step = None;
+    }
+
+    /// Returns whether this hub takes the rollout over. `linked` names the other hubs that it has a link to.
+    ///
+    /// Of the hubs that miss the coordinator, the first by name does.
+    pub fn takes_over(
+        &mut self,
+        programme: &Programme,
+        hub: &str,
+        linked: &BTreeSet<String>,
+        now_ms: u64,
+    ) -> bool {
+        if programme.coordinator == hub || linked.contains(&programme.coordinator) {
+            self.unheard_since_ms = None;
+            return false;
+        }
+        let unheard_ms = now_ms - *self.unheard_since_ms.get_or_insert(now_ms);
+        // A coordinator that took over from this hub may be alive, with only their own link cut.
+        let was_replaced = programme.previous_coordinator.as_deref() == Some(hub) && !linked.is_empty();
+        let is_ahead =
+            |other: &String| other.as_str() < hub && Some(other) != programme.previous_coordinator.as_ref();
+        programme.takeover_after_ms().is_some_and(|after_ms| unheard_ms >= after_ms)
+            && !was_replaced
+            && !linked.iter().any(is_ahead)
+    }
+}
+
+impl Step {
+    fn after(moved: &Move, admitted: &[&Site<'_>]) -> Self {
+        Self {
+            moved: moved.clone(),
+            awaited: admitted.iter().map(|site| site.subject.name().to_owned()).collect(),
+            updating_since_ms: BTreeMap::new(),
+            soaks_since_ms: None,
+            failed: BTreeMap::new(),
+        }
+    }
+
+    /// Notes which sites have arrived, failed, or take too long.
+    fn watch(&mut self, programme: &Programme, admitted: &[&Site<'_>], now_ms: u64) {
+        let mut failed = std::mem::take(&mut self.failed);
+        let updating_since_ms = std::mem::take(&mut self.updating_since_ms);
+        for site in admitted.iter().filter(|site| site.is_online || site.is_updated()) {
+            let name = site.subject.name();
+            let earlier = failed.remove(name).filter(|_| self.soaks_since_ms.is_some() && site.is_online);
+            let mut why = site.failure().map(str::to_owned).or(earlier);
+            if site.is_updated() {
+                self.awaited.remove(name);
+            } else if matches!(site.progress, Progress::Updating | Progress::Healthy) {
+                let since_ms = updating_since_ms.get(name).copied().unwrap_or(now_ms);
+                self.updating_since_ms.insert(name.to_owned(), since_ms);
+                if now_ms - since_ms > programme.deadline_ms() {
+                    why = Some(
+                        "a node of the site has reported no result within the progressDeadline".to_owned(),
+                    );
+                }
+            }
+            self.failed.extend(why.map(|why| (name.to_owned(), why)));
+        }
+    }
+
+    fn go_on(&mut self, steps: &Steps<'_>, now_ms: u64) -> Result<Decision, Wait> {
+        let Steps { programme, moved, .. } = steps;
+        let last = programme.waves.len() - 1;
+        let Some(wave) = moved.waves.len().checked_sub(1).map(|wave| wave.min(last)) else {
+            let needed = steps.needed().iter().sum::<usize>() + 1;
+            if needed > MOVES_MAX as usize {
+                let message = format!(
+                    "the waves take {needed} moves, and {MOVES_MAX} are allowed: raise maxConcurrent"
+                );
+                return Err(Wait::new("TooManyMoves", message));
+            }
+            return admit(steps, 0);
+        };
+        let is_promoted = programme.is_promoted(wave);
+        if self.soaks_since_ms.is_none() {
+            self.await_sites(steps, is_promoted)?;
+        }
+        if !is_promoted && !has_evidence(steps, wave) {
+            self.soaks_since_ms = None;
+            return seek_evidence(steps, wave);
+        }
+        if !moved.waves[wave].is_whole {
+            return admit(steps, wave);
+        }
+        let reserved = if wave == last { 0 } else { MOVES_RESERVED };
+        if !moved.held_back.is_empty()
+            && steps.spare(wave) > reserved
+            && let Ok(decision) = admit(steps, wave)
+        {
+            return Ok(decision);
+        }
+        let planned = &programme.waves[wave];
+        let left_ms = planned.soak.0.saturating_sub(now_ms - *self.soaks_since_ms.get_or_insert(now_ms));
+        if left_ms > 0 && !is_promoted {
+            return Err(Wait {
+                left_ms: Some(left_ms),
+                ..Wait::new("Soaking", "the wave's sites have to stay healthy")
+            });
+        }
+        if planned.approval == "Manual" && !is_promoted {
+            return Err(Wait::new("Approval", "the wave is done; `rollout promote` goes on"));
+        }
+        if wave < last { admit(steps, wave + 1) } else { finish(steps) }
+    }
+
+    /// Waits for the sites of the last move. A promoted wave waits only for those that are at work.
+    fn await_sites(&self, steps: &Steps<'_>, is_promoted: bool) -> Result<(), Wait> {
+        let is_open = |name: &str| self.awaited.contains(name) && !self.failed.contains_key(name);
+        let open =
+            steps.sites.iter().filter(|site| is_open(site.subject.name()) && site.is_admitted(steps.moved));
+        let waits = open.filter_map(|site| match (site.is_online, &site.progress) {
+            (true, Progress::Updating | Progress::Healthy) => {
+                Some((0, "Updating", "take the change up", site))
+            }
+            _ if is_promoted => None,
+            (true, Progress::OutsideWindow) => Some((1, "Window", "wait for their maintenance window", site)),
+            (false, _) if steps.programme.waits_for_offline() => Some((2, "Offline", "are offline", site)),
+            _ => None,
+        });
+        match waits.min_by_key(|(order, ..)| *order) {
+            Some((_, reason, what, site)) => {
+                Err(Wait::new(reason, format!("sites {what}, such as {}", site.subject.name())))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns whether a connected site shows that the target works. A change may be the reason why sites are offline.
+fn has_evidence(steps: &Steps<'_>, wave: usize) -> bool {
+    let members = steps.members(&steps.programme.waves[wave]);
+    let shows = |site: &Site<'_>| site.is_online && site.is_updated();
+    if members.is_empty() {
+        return steps.sites.iter().any(shows) || !steps.sites.iter().any(|site| site.is_affected);
+    }
+    members.into_iter().any(shows)
+}
+
+/// Admits another site if the few of a wave left before they took the target up. Otherwise the rollout waits.
+fn seek_evidence(steps: &Steps<'_>, wave: usize) -> Result<Decision, Wait> {
+    let members = steps.members(&steps.programme.waves[wave]);
+    let admitted = |moved: &Move| members.iter().filter(|site| site.is_admitted(moved)).count();
+    if admitted(steps.moved) <= SKIPPED_MAX && !members.iter().any(|site| site.has_taken_up) {
+        let mut reopened = steps.moved.clone();
+        reopened.waves[wave].is_whole = false;
+        if let Ok(Decision::Move(next)) = admit(&Steps { moved: &reopened, ..*steps }, wave)
+            && admitted(&next) > admitted(steps.moved)
+        {
+            return Ok(Decision::Move(next));
+        }
+        if !steps.moved.held_back.is_empty() {
+            return Err(held_back(steps.moved));
+        }
+    }
+    Err(Wait::new(
+        "NoEvidence",
+        "no connected site of the wave runs the change; `rollout promote` goes on without one",
+    ))
+}
+
+fn admit(steps: &Steps<'_>, wave: usize) -> Result<Decision, Wait> {
+    if steps.left() == 0 {
+        return Err(Wait::new("TooManyMoves", format!("the rollout has used its moves; {PROMOTE_FULL}")));
+    }
+    steps.next(wave).map(|next| Decision::Move(Box::new(next))).ok_or_else(|| held_back(steps.moved))
+}
+
+/// A new base reaches every site. So the rollout finishes only if all remaining sites may go.
+fn finish(steps: &Steps<'_>) -> Result<Decision, Wait> {
+    let is_outside =
+        |site: &&Site<'_>| !site.has_taken_up && !selects(steps.moved.selector.as_ref(), &site.subject);
+    if let Some(site) = steps.sites.iter().filter(|site| site.is_affected).find(is_outside) {
+        let message =
+            format!("the selector leaves out sites such as {}; {PROMOTE_FULL}", site.subject.name());
+        return Err(Wait::new("OutsideSelector", message));
+    }
+    if steps.rest_fits() { Ok(Decision::Finish) } else { Err(held_back(steps.moved)) }
+}
+
+fn held_back(moved: &Move) -> Wait {
+    let example = moved.held_back.first().map_or_else(String::new, |site| format!(", such as {site}"));
+    Wait::new(
+        "DisruptionBudget",
+        format!("sites wait until more of their group are up{example}; {PROMOTE_FULL}"),
+    )
+}
+
+impl Wait {
+    /// Makes a wait without a known end.
+    pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into(), left_ms: None }
+    }
+}

@@ -1,0 +1,177 @@
+//! The programme of a rollout: the spec of a `Rollout`, with its defaults.
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::moves::{REVISION_SLOT, State};
+use jiff::SignedDuration;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// Value of `spec.promoted` that finishes a rollout at once. Names of waves have no capitals.
+pub const PROMOTED_ALL: &str = "All";
+/// Default time in which a connected site has to run the target.
+const DEADLINE_MS: u64 = 10 * 60_000;
+
+/// What an operator asks of a rollout.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Programme {
+    pub(super) subject: Moved,
+    /// The hub that admits sites.
+    pub coordinator: String,
+    /// The hub that did so before a takeover.
+    pub previous_coordinator: Option<String>,
+    takeover_after: Option<Span>,
+    progress_deadline: Option<Span>,
+    pub(super) selector: Option<Value>,
+    pub(super) waves: Vec<Wave>,
+    budget: Budget,
+    pub(super) disruption_budgets: Vec<DisruptionBudget>,
+    offline_policy: String,
+    on_failure: String,
+    pub(super) state: State,
+    pub(super) promoted: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Moved {
+    kind: String,
+    name: String,
+    channel: String,
+    pub(super) to: String,
+    pub(super) to_revision: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Wave {
+    pub(super) name: String,
+    pub(super) selector: Option<Value>,
+    pub(super) up_to: Option<Portion>,
+    pub(super) max_concurrent: Option<Portion>,
+    pub(super) soak: Span,
+    pub(super) approval: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+struct Budget {
+    max_failed: Option<Portion>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct DisruptionBudget {
+    pub(super) group_by: Vec<String>,
+    pub(super) min_available: Option<Portion>,
+    pub(super) max_unavailable: Option<Portion>,
+}
+
+/// A number of sites, or a share of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) enum Portion {
+    Count(usize),
+    Percent(u8),
+}
+
+/// A duration in milliseconds.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Span(pub(super) u64);
+
+impl Programme {
+    /// Reads a spec. A further wave `rest` takes the sites that the last wave leaves out.
+    pub fn read(spec: &Value) -> Result<Self, String> {
+        let mut programme =
+            Self::deserialize(spec).map_err(|error| format!("the spec is invalid: {error}"))?;
+        if !programme.waves.last().is_some_and(|last| last.selector.is_none() && last.is_unlimited()) {
+            programme.waves.push(Wave { name: "rest".to_owned(), ..Wave::default() });
+        }
+        Ok(programme)
+    }
+
+    /// Returns the profile or app that moves.
+    pub fn subject(&self, namespace: &str) -> Option<Document> {
+        let kind = if self.subject.kind == "App" { Kind::App } else { Kind::Profile };
+        Document::new(kind, namespace, &self.subject.name).ok()
+    }
+
+    /// Returns the slot that moves.
+    pub fn slot(&self) -> &str {
+        if self.subject.kind == "App" { &self.subject.channel } else { REVISION_SLOT }
+    }
+
+    /// Returns the names of the waves.
+    pub fn wave_names(&self) -> impl Iterator<Item = &str> {
+        self.waves.iter().map(|wave| wave.name.as_str())
+    }
+
+    /// Returns how many of the admitted sites may fail.
+    pub fn failures_max(&self, admitted: usize) -> usize {
+        self.budget.max_failed.map_or(0, |portion| portion.rounded_down(admitted))
+    }
+
+    pub(super) fn takeover_after_ms(&self) -> Option<u64> {
+        self.takeover_after.map(|span| span.0)
+    }
+
+    pub(super) fn deadline_ms(&self) -> u64 {
+        self.progress_deadline.map_or(DEADLINE_MS, |span| span.0)
+    }
+
+    pub(super) fn waits_for_offline(&self) -> bool {
+        self.offline_policy == "Wait"
+    }
+
+    pub(super) fn state_on_failure(&self) -> State {
+        if self.on_failure == "Rollback" { State::Undo } else { State::Pause }
+    }
+
+    /// Returns whether an operator has promoted this wave or a later one.
+    pub(super) fn is_promoted(&self, wave: usize) -> bool {
+        self.wave_names().skip(wave).any(|name| name == self.promoted)
+    }
+}
+
+impl Wave {
+    /// Returns whether the wave takes all sites that it selects.
+    pub(super) fn is_unlimited(&self) -> bool {
+        matches!(self.up_to, None | Some(Portion::Percent(100)))
+    }
+}
+
+impl Portion {
+    pub(super) fn rounded_up(self, of: usize) -> usize {
+        match self {
+            Self::Count(count) => count,
+            Self::Percent(percent) => (of * usize::from(percent)).div_ceil(100),
+        }
+    }
+
+    fn rounded_down(self, of: usize) -> usize {
+        match self {
+            Self::Count(count) => count,
+            Self::Percent(percent) => of * usize::from(percent) / 100,
+        }
+    }
+}
+
+impl TryFrom<Value> for Portion {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let count = value.as_u64().and_then(|count| usize::try_from(count).ok()).map(Self::Count);
+        let percent = || value.as_str()?.strip_suffix('%')?.parse().ok().map(Self::Percent);
+        count.or_else(percent).ok_or_else(|| format!("{value} is neither a count nor a percentage"))
+    }
+}
+
+impl TryFrom<String> for Span {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let span = text.parse::<SignedDuration>().ok().and_then(|span| u64::try_from(span.as_millis()).ok());
+        span.map(Self).ok_or_else(|| format!("{text:?} is no duration such as 1h30m"))
+    }
+}

@@ -1,0 +1,144 @@
+//! The start of a rollout: what it moves from and to, or why it cannot begin.
+
+use driftless_core::name::Kind;
+use driftless_core::replica::{LabelSelector, Replica, View};
+use driftless_core::resolve::moves::{Move, State};
+use driftless_core::resolve::{revision, short};
+use driftless_core::store::StoreError;
+use serde_json::Value;
+
+use super::{Rollout, driving};
+use crate::hubs;
+use crate::inputs::spec_at;
+use crate::rollout::KNOWN;
+use crate::rollout::coordinator::Wait;
+
+/// Most aborted rollouts whose targets sites still run, for each subject.
+const ABORTED_MAX: usize = 16;
+
+/// The first move of a rollout, and the specs to archive for it.
+pub(super) struct Plan {
+    pub(super) moved: Move,
+    pub(super) specs: Vec<Value>,
+}
+
+/// The outer error is that of the store. The inner one is the reason to wait.
+type Planned<T> = Result<Result<T, Wait>, StoreError>;
+
+impl Rollout {
+    pub(super) fn plan(&self, replica: &Replica) -> Planned<Plan> {
+        if let Some(wait) = self.unready(replica)? {
+            return Ok(Err(wait));
+        }
+        let Some(subject) = &self.subject else { return refused("NoSubject", "its subject does not exist") };
+        let slot = self.programme.slot();
+        if let Some(other) = driving(replica, subject.document.namespace(), &self.moves, slot)? {
+            return refused("Queued", format!("rollout {other} still moves its subject"));
+        }
+        let ends = if subject.document.kind() == Kind::App {
+            self.versions(replica, subject)?
+        } else {
+            self.revisions(replica, subject)?
+        };
+        let (from, to, specs) = match ends {
+            Ok(ends) => ends,
+            Err(wait) => return Ok(Err(wait)),
+        };
+        let aborted =
+            self.moves.counting().filter(|found| found.slot == slot && found.state != State::Undo).count();
+        if from == to && aborted == 0 {
+            return refused(
+                "NoChange",
+                format!("the sites run {to} already; `apply --rollout` makes a change and rolls it out"),
+            );
+        }
+        if aborted >= ABORTED_MAX {
+            return refused(
+                "TooManyAborted",
+                format!("sites run the targets of {aborted} aborted rollouts; undo some"),
+            );
+        }
+        // Two hubs that begin one rollout with equal ends make one move.
+        let id = blake3::hash(format!("{} {from} {to}", self.view.resource["metadata"]["uid"]).as_bytes());
+        let moved = Move { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
+        Ok(Ok(Plan { moved, specs }))
+    }
+
+    /// Returns a move of this rollout that admits no site, with the ends that the status names.
+    pub(super) fn new_move(&self) -> Move {
+        Move {
+            rollout: self.view.document.name().to_owned(),
+            id: self.said("id").to_owned(),
+            number: self.moves.next_number(),
+            slot: self.programme.slot().to_owned(),
+            from: self.said("from").to_owned(),
+            to: self.said("to").to_owned(),
+            state: self.programme.state,
+            selector: self.programme.selector.clone(),
+            ..Move::default()
+        }
+    }
+
+    fn unready(&self, replica: &Replica) -> Result<Option<Wait>, StoreError> {
+        let coordinator = &self.programme.coordinator;
+        let (reason, message) = if self.status().is_null() {
+            (
+                "Stored",
+                "a release without rollouts stored it; it begins after a change of its spec".to_owned(),
+            )
+        } else if let Some(why) = &self.invalid {
+            ("Invalid", why.clone())
+        } else if let Some(hub) = hubs::lacking(replica, KNOWN)? {
+            (
+                "OlderHub",
+                format!(
+                    "hub {hub} does not know rollouts, and its writes would end them; upgrade or revoke it"
+                ),
+            )
+        } else if self.subject.is_some()
+            && !hubs::enrolled(replica)?.iter().any(|(name, _)| name == coordinator)
+        {
+            ("NoCoordinator", format!("the fleet has no hub {coordinator}"))
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(Wait::new(reason, message)))
+    }
+
+    fn versions(&self, replica: &Replica, app: &View) -> Planned<(String, String, Vec<Value>)> {
+        let from = self.moves.base(self.programme.slot());
+        let to = &self.programme.subject.to;
+        if from.is_empty() {
+            return refused("NoChannel", format!("the app has no channel {:?}", self.programme.slot()));
+        }
+        let releases = replica.names(Kind::Release, Some(app.document.namespace()), &LabelSelector::new());
+        for release in releases.iter().filter(|release| release.owner() == app.document.owner()) {
+            let is_target = |spec: &Value| spec["version"] == **to && spec["yanked"] != true;
+            if replica.get(release)?.is_some_and(|release| is_target(&release.resource["spec"])) {
+                return Ok(Ok((from.to_owned(), to.clone(), vec![])));
+            }
+        }
+        refused("NoRelease", format!("the app has no release {to:?}, or it is yanked"))
+    }
+
+    fn revisions(&self, replica: &Replica, profile: &View) -> Planned<(String, String, Vec<Value>)> {
+        let mut specs = vec![];
+        for wanted in [self.moves.base(self.programme.slot()), &self.programme.subject.to_revision] {
+            match spec_at(replica, profile, wanted)? {
+                Some(spec) => specs.push(spec),
+                None => {
+                    return refused(
+                        "NoRevision",
+                        format!("the profile has no revision {wanted}, or several"),
+                    );
+                }
+            }
+        }
+        let [from, to] = [0, 1].map(|end| short(&revision(&specs[end])).to_owned());
+        Ok(Ok((from, to, specs)))
+    }
+}
+
+fn refused<T>(reason: &'static str, message: impl Into<String>) -> Planned<T> {
+    Ok(Err(Wait::new(reason, message)))
+}

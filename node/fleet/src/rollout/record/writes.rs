@@ -1,0 +1,295 @@
+//! The writes of a hub for a rollout. The caller commits them together.
+
+use std::collections::BTreeSet;
+
+use driftless_core::event::NOTE_BYTES_MAX;
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write, WriteError};
+use driftless_core::resolve::moves::{Move, State};
+use driftless_core::resolve::revision;
+use driftless_format::time::rfc3339;
+use serde_json::{Value, json};
+
+use super::begin::Plan;
+use super::{Phase, Rollout};
+use crate::inputs::archive;
+use crate::rollout::coordinator::Decision;
+
+/// Most undone moves that a subject keeps when a rollout begins. Each wins over a finish that arrives later.
+const UNDONE_MAX: usize = 8;
+
+/// A hub that writes.
+pub struct Writer<'a> {
+    /// Its replica.
+    pub replica: &'a mut Replica,
+    /// Its name.
+    pub hub: &'a str,
+    /// The author for the history.
+    pub by: &'a str,
+    /// The wall clock, in milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+impl Writer<'_> {
+    /// Writes what follows from a `Rollout` alone. It writes nothing if all is done.
+    ///
+    /// Every hub pauses, aborts and undoes, since the coordinator may be away. Only the coordinator begins.
+    pub fn follow(&mut self, document: &Document) -> Result<(), WriteError> {
+        let Some(rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
+        let wanted = rollout.programme.state;
+        let is_coordinator = rollout.programme.coordinator == self.hub;
+        let slot = rollout.programme.slot();
+        let mut status = json!({});
+        match rollout.moved() {
+            moved if wanted == State::Undo && rollout.can_be_undone() => {
+                if moved.is_none_or(|moved| moved.state != State::Undo) {
+                    status["undoneAt"] = json!(rfc3339(self.now_ms));
+                    self.stop(&rollout, moved.cloned().unwrap_or_else(|| rollout.new_move()))?;
+                } else if rollout.moves.base(slot) != rollout.moves.written(slot) {
+                    let base = base_patch(&rollout, rollout.moves.base(slot));
+                    self.write_moves(&rollout, rollout.moves.all(), base, "the undo wins over its finish")?;
+                }
+            }
+            Some(moved) if wanted > moved.state && moved.generation <= rollout.generation() => {
+                self.stop(&rollout, moved.clone())?;
+            }
+            _ if !is_coordinator => return Ok(()),
+            None if rollout.phase() == Phase::Pending => {
+                let Ok(plan) = rollout.plan(self.replica)? else { return Ok(()) };
+                status = self.begin(&rollout, plan)?;
+            }
+            None => {
+                let (stale, kept): (Vec<Move>, _) =
+                    rollout.moves.all().iter().cloned().partition(|found| found.id == rollout.said("id"));
+                if !stale.is_empty() {
+                    status["coordinatedApart"] = json!(true);
+                    self.write_moves(&rollout, &kept, json!({}), "it is over")?;
+                }
+            }
+            Some(moved) if moved.hubs.len() > 1 && rollout.programme.previous_coordinator.is_some() => {
+                status["coordinatedApart"] = json!(true);
+            }
+            Some(_) => {}
+        }
+        self.describe(document, status)?;
+        if is_coordinator { self.settle(document) } else { Ok(()) }
+    }
+
+    /// Carries out a decision on a rollout. It does nothing if the rollout or its subject has changed since.
+    pub fn carry_out(&mut self, rollout: &Rollout, decision: &Decision) -> Result<(), WriteError> {
+        let document = &rollout.view.document;
+        let versions =
+            |rollout: &Rollout| (rollout.view.version, rollout.subject.as_ref().map(|view| view.version));
+        let is_current =
+            Rollout::read(self.replica, document)?.is_some_and(|now| versions(&now) == versions(rollout));
+        let Some(moved) = rollout.running().filter(|_| is_current) else { return Ok(()) };
+        let mut status = json!({"failure": null});
+        match decision {
+            Decision::Wait(_) => return Ok(()),
+            Decision::Move(next) => {
+                let what = if moved.state == State::Run {
+                    format!("step {}", next.steps)
+                } else {
+                    "resumed".to_owned()
+                };
+                self.write_moves(rollout, &with(rollout, Move::clone(next)), json!({}), &what)?;
+            }
+            Decision::Stop(state, why) => {
+                self.patch(document, json!({"spec": {"state": state}, "status": {"failure": why}}), why)?;
+                return self.follow(document);
+            }
+            Decision::Finish => {
+                let others: Vec<Move> =
+                    rollout.moves.all().iter().filter(|other| other.slot != moved.slot).cloned().collect();
+                let mut patch = base_patch(rollout, &moved.to);
+                patch["status"]["since"][&moved.slot] = json!(moved.number);
+                self.write_moves(rollout, &others, patch, "finished")?;
+                status["finishedAt"] = json!(rfc3339(self.now_ms));
+            }
+        }
+        self.describe(document, status)
+    }
+
+    /// Makes this hub the coordinator.
+    pub fn take_over(&mut self, rollout: &Rollout) -> Result<(), WriteError> {
+        let previous = &rollout.programme.coordinator;
+        let patch = json!({"spec": {"coordinator": self.hub, "previousCoordinator": previous}});
+        self.patch(&rollout.view.document, patch, &format!("hub {previous} does not answer"))
+    }
+
+    /// Archives both ends, pins the base, and writes a move that admits no site yet. Returns the status.
+    fn begin(&mut self, rollout: &Rollout, Plan { moved, specs }: Plan) -> Result<Value, WriteError> {
+        let mut all = vec![moved.clone()];
+        let (undone, others): (Vec<Move>, _) =
+            rollout.moves.counting().cloned().partition(|found| found.state == State::Undo);
+        all.extend(undone.into_iter().take(UNDONE_MAX));
+        // A move that is under way in this slot has lost its `Rollout`.
+        all.extend(
+            others
+                .into_iter()
+                .map(|other| if other.slot == moved.slot { ended(other, State::Abort) } else { other }),
+        );
+        if let Some(profile) = rollout.subject.as_ref().filter(|_| !specs.is_empty()) {
+            self.archive(&profile.document, &specs, &all)?;
+        }
+        self.write_moves(
+            rollout,
+            &all,
+            base_patch(rollout, &moved.from),
+            &format!("from {} to {}", moved.from, moved.to),
+        )?;
+        Ok(
+            json!({"id": moved.id, "number": moved.number, "from": moved.from, "to": moved.to, "startedAt": rfc3339(self.now_ms)}),
+        )
+    }
+
+    /// Writes the archives of these specs, and deletes those that no move needs.
+    fn archive(&mut self, profile: &Document, specs: &[Value], moves: &[Move]) -> Result<(), WriteError> {
+        for spec in specs {
+            let Some(name) = archive::name(profile, &revision(spec)) else { continue };
+            match self.write(&name, ChangeRequest::Create(archive::packed(spec)), "archived for a rollout") {
+                // Sites find a revision without an archive in the history.
+                Ok(()) | Err(WriteError::AlreadyExists(_) | WriteError::Invalid { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let standing = moves.iter().filter(|found| found.state != State::Undo);
+        let needed: BTreeSet<&str> = standing.flat_map(|found| [&*found.from, &*found.to]).collect();
+        for name in self.replica.names(Kind::Profile, Some(profile.namespace()), &LabelSelector::new()) {
+            let Some((_, revision)) = archive::origin(&name).filter(|(of, _)| of == profile) else {
+                continue;
+            };
+            let is_archive = self
+                .replica
+                .get(&name)?
+                .is_some_and(|view| archive::unpacked(&view.resource, revision).is_some());
+            if is_archive && !needed.contains(revision) {
+                self.write(&name, ChangeRequest::Delete, "no rollout needs this revision")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a move the state of the programme.
+    fn stop(&mut self, rollout: &Rollout, moved: Move) -> Result<(), WriteError> {
+        let state = rollout.programme.state;
+        let is_finished = rollout.moves.written(&moved.slot) == moved.to;
+        let patch = if is_finished { base_patch(rollout, &moved.from) } else { json!({}) };
+        let (moved, what) = match state {
+            State::Run | State::Pause => (Move { state, ..moved }, "paused"),
+            State::Abort => (ended(moved, state), "aborted"),
+            State::Undo => (ended(moved, state), "undone"),
+        };
+        self.write_moves(rollout, &with(rollout, moved), patch, what)
+    }
+
+    /// Makes `all` the moves of the subject, in one event with `patch`. Unchanged rollouts keep their registers.
+    fn write_moves(
+        &mut self,
+        rollout: &Rollout,
+        all: &[Move],
+        mut patch: Value,
+        what: &str,
+    ) -> Result<(), WriteError> {
+        let Some(subject) = &rollout.subject else { return Ok(()) };
+        let before = rollout.moves.all();
+        for name in before.iter().chain(all).map(|found| &found.rollout) {
+            let [before, after] = [before, all]
+                .map(|all| all.iter().filter(|found| found.rollout == *name).collect::<Vec<_>>());
+            if before == after {
+                continue;
+            }
+            let registers = &mut patch["status"]["moves"][name];
+            if !after.is_empty() {
+                before.iter().flat_map(|found| &found.hubs).for_each(|hub| registers[hub] = Value::Null);
+                registers[self.hub] = json!(after);
+            }
+        }
+        if all.is_empty() {
+            patch["status"]["moves"] = Value::Null;
+        }
+        self.patch(&subject.document, patch, &format!("rollout {}: {what}", rollout.view.document.name()))
+    }
+
+    /// Writes these fields of the status, with the phase that follows from them.
+    fn describe(&mut self, document: &Document, mut status: Value) -> Result<(), WriteError> {
+        let Some(mut rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
+        if !rollout.status().is_object() {
+            return Ok(());
+        }
+        let stored = rollout.status().clone();
+        driftless_core::replica::merge_patch(
+            &mut std::sync::Arc::make_mut(&mut rollout.view.resource)["status"],
+            &status,
+        );
+        let phase = rollout.phase();
+        let is_finished = if phase == Phase::Finished { "True" } else { "False" };
+        let conflict = rollout.conflict().filter(|_| phase == Phase::Blocked);
+        let message =
+            conflict.map_or_else(|| rollout.said("failure").to_owned(), |conflict| conflict.message);
+        status["phase"] = json!(phase);
+        status["conditions"] =
+            json!([{"type": "Finished", "status": is_finished, "reason": phase, "message": message}]);
+        if let Some(wave) = rollout.wave() {
+            status["wave"] = json!(wave);
+        }
+        if status.as_object().into_iter().flatten().all(|(key, value)| stored[key] == *value) {
+            return Ok(());
+        }
+        self.patch(document, json!({"status": status}), "")
+    }
+
+    /// Confirms concurrent writes of hubs to a status. Readers join them, so they need no operator.
+    fn settle(&mut self, document: &Document) -> Result<(), WriteError> {
+        let Some(rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
+        let own = format!("/status/moves/{}/", document.name());
+        for document in rollout.subject.iter().map(|subject| &subject.document).chain([document]) {
+            let conflicts = self.replica.state(document)?.map(|state| state.conflicts()).unwrap_or_default();
+            let paths =
+                conflicts.into_iter().map(|found| found.path).filter(|path| path.starts_with("/status/"));
+            let (moves, others): (Vec<String>, _) =
+                paths.partition(|path| path.starts_with("/status/moves/"));
+            // A hub must not write the register of another one, which may hold an undo by now.
+            if let Some(moved) = rollout.moved().filter(|_| moves.iter().any(|path| path.starts_with(&own))) {
+                let joined = Move { hubs: BTreeSet::new(), ..moved.clone() };
+                self.write_moves(&rollout, &with(&rollout, joined), json!({}), "hubs wrote apart")?;
+            }
+            if !others.is_empty() {
+                self.write(document, ChangeRequest::Acknowledge(others), "hubs wrote the status apart")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn patch(&mut self, document: &Document, patch: Value, reason: &str) -> Result<(), WriteError> {
+        self.write(document, ChangeRequest::MergePatch(patch), reason)
+    }
+
+    fn write(&mut self, document: &Document, change: ChangeRequest, reason: &str) -> Result<(), WriteError> {
+        let fitting = reason.char_indices().take_while(|(at, c)| at + c.len_utf8() <= NOTE_BYTES_MAX);
+        let reason: String = fitting.map(|(_, c)| c).collect();
+        self.replica
+            .write(Write::new(document.clone(), change, self.by, self.now_ms).because(&reason))
+            .map(drop)
+    }
+}
+
+/// Returns the moves of the subject, with this one in place of its earlier state.
+fn with(rollout: &Rollout, moved: Move) -> Vec<Move> {
+    let mut all: Vec<Move> =
+        rollout.moves.all().iter().filter(|other| other.id != moved.id).cloned().collect();
+    all.push(Move { generation: rollout.generation().max(moved.generation), ..moved });
+    all
+}
+
+/// Returns a move that is over. It admits no further site, so it needs no waves.
+fn ended(moved: Move, state: State) -> Move {
+    Move { state, waves: vec![], held_back: BTreeSet::new(), ..moved }
+}
+
+/// Returns the patch that sets the base of the rollout's slot.
+fn base_patch(rollout: &Rollout, base: &str) -> Value {
+    let slot = json!({rollout.programme.slot(): base});
+    let is_app = rollout.subject.as_ref().is_some_and(|subject| subject.document.kind() == Kind::App);
+    if is_app { json!({"spec": {"channels": slot}}) } else { json!({"spec": slot}) }
+}

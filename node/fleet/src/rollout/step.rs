@@ -1,0 +1,187 @@
+//! One step of a rollout: the next threshold of a wave, within the disruption budgets.
+//!
+//! A threshold alone would have to stop at the first group with too many sites below it. Thousands of groups would
+//! then take hundreds of steps. So a step passes such sites, and names them as held back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::resolve::moves::{Move, Rank, Reached, selects};
+
+use super::MOVES_MAX;
+use super::programme::{DisruptionBudget, Programme, Wave};
+use super::sites::{Progress, Site};
+
+/// Most bytes of the names that a move holds back. A step ends before the site that does not fit.
+const HELD_BACK_BYTES_MAX: usize = 12 << 10;
+/// Most sites that a step adds to reach a connected one.
+pub(super) const SKIPPED_MAX: usize = 8;
+
+/// The steps that a rollout can take from its present state.
+pub(super) struct Steps<'a> {
+    pub(super) programme: &'a Programme,
+    pub(super) moved: &'a Move,
+    /// All sites, by rank.
+    pub(super) sites: &'a [Site<'a>],
+}
+
+impl<'a> Steps<'a> {
+    /// Returns the move after one more step in a wave, or `None` if the step would change nothing.
+    pub(super) fn next(&self, wave: usize) -> Option<Move> {
+        let planned = &self.programme.waves[wave];
+        let mut next = self.moved.clone();
+        if next.waves.len() <= wave {
+            next.waves.push(Reached { selector: planned.selector.clone(), ..Reached::default() });
+        }
+        let members = self.members(planned);
+        let mut waiting: Vec<&Site<'_>> = self.held_back().collect();
+        if !next.waves[wave].is_whole {
+            let is_new = |site: &&&Site<'_>| !self.moved.held_back.contains(site.subject.name());
+            waiting.extend(members.iter().filter(is_new).filter(|site| !site.is_admitted(self.moved)));
+        }
+        // Sites that joined make steps larger only if the rollout would otherwise run out of moves.
+        let mut places = size(planned, members.len()).max(waiting.len().div_ceil(self.spare(wave).max(1)));
+        places = with_witness(&waiting, places);
+        let mut room = Room::of(self);
+        let mut bytes = 0;
+        let mut end = None;
+        next.held_back.clear();
+        for site in waiting {
+            let name = site.subject.name();
+            if places > 0 && room.take(site) {
+                places -= 1;
+            } else if self.moved.held_back.contains(name) || (places > 0 && bytes < HELD_BACK_BYTES_MAX) {
+                bytes += name.len() + 3;
+                next.held_back.insert(name.to_owned());
+            } else {
+                end = Some(site.rank);
+                break;
+            }
+        }
+        let reached = &mut next.waves[wave];
+        if !reached.is_whole {
+            let last = members.last().map_or(Rank(0), |site| Rank(site.rank.0 + 1));
+            let whole = if planned.is_unlimited() { Rank::ALL } else { last };
+            reached.threshold = reached.threshold.max(end.unwrap_or(whole));
+            reached.is_whole = end.is_none();
+        }
+        (next != *self.moved).then(|| Move { steps: next.steps.saturating_add(1), ..next })
+    }
+
+    /// Returns the number of steps that each wave still needs, without disruption budgets.
+    pub(super) fn needed(&self) -> Vec<usize> {
+        let mut earlier = BTreeSet::new();
+        let needed = self.programme.waves.iter().map(|wave| {
+            let members = self.members(wave);
+            let new =
+                members.iter().filter(|site| !site.is_admitted(self.moved) && earlier.insert(site.rank));
+            new.count().div_ceil(size(wave, members.len())).max(1)
+        });
+        needed.collect()
+    }
+
+    /// Returns the number of moves that later waves and the finish leave to a wave.
+    pub(super) fn spare(&self, wave: usize) -> usize {
+        self.left().saturating_sub(self.needed().into_iter().skip(wave + 1).sum())
+    }
+
+    /// Returns the number of moves that are left before the finish.
+    pub(super) fn left(&self) -> usize {
+        (MOVES_MAX - 1).saturating_sub(self.moved.steps) as usize
+    }
+
+    /// Returns whether the budgets let all remaining sites go at once.
+    pub(super) fn rest_fits(&self) -> bool {
+        let mut room = Room::of(self);
+        let mut rest = self.sites.iter().filter(|site| site.is_affected && !site.is_admitted(self.moved));
+        rest.all(|site| room.take(site))
+    }
+
+    /// Returns the sites of a wave, by rank. Earlier waves may have admitted some of them.
+    pub(super) fn members(&self, wave: &Wave) -> Vec<&'a Site<'a>> {
+        let is_member =
+            |site: &&Site<'_>| site.takes_part(self.moved) && selects(wave.selector.as_ref(), &site.subject);
+        let mut members: Vec<_> = self.sites.iter().filter(is_member).collect();
+        members.truncate(
+            wave.up_to
+                .map_or(usize::MAX, |portion| with_witness(&members, portion.rounded_up(members.len()))),
+        );
+        members
+    }
+
+    fn held_back(&self) -> impl Iterator<Item = &'a Site<'a>> {
+        self.sites
+            .iter()
+            .filter(|site| !site.has_taken_up && self.moved.held_back.contains(site.subject.name()))
+    }
+}
+
+/// Returns how many sites one step of a wave admits.
+fn size(wave: &Wave, members: usize) -> usize {
+    wave.max_concurrent.map_or(members, |portion| portion.rounded_up(members)).max(1)
+}
+
+/// Extends a number of first sites, so that one of them can try the target now. A lone canary may be offline.
+fn with_witness(sites: &[&Site<'_>], count: usize) -> usize {
+    let mut near = sites.iter().take(count.saturating_add(SKIPPED_MAX));
+    near.position(|site| site.is_online && site.progress != Progress::Held)
+        .map_or(count, |at| count.max(at + 1))
+}
+
+/// A budget by its place in the programme, and the values of its labels.
+type Group<'a> = (usize, Vec<&'a str>);
+
+/// The number of further sites that may go down in each group. It is negative in a group that lacks sites.
+struct Room<'a> {
+    budgets: &'a [DisruptionBudget],
+    groups: BTreeMap<Group<'a>, isize>,
+}
+
+impl<'a> Room<'a> {
+    fn of(steps: &Steps<'a>) -> Self {
+        let budgets = &steps.programme.disruption_budgets;
+        let mut counts: BTreeMap<Group<'a>, (usize, isize)> = BTreeMap::new();
+        for site in steps.sites {
+            for group in groups(budgets, site) {
+                // An admitted site can go down at any moment, until it runs the target.
+                let stays_up = is_up(site) && (site.is_updated() || !site.is_admitted(steps.moved));
+                let (all, up) = counts.entry(group).or_default();
+                *all += 1;
+                *up += isize::from(stays_up);
+            }
+        }
+        let room = counts.into_iter().map(|(group, (all, up))| {
+            let budget = &budgets[group.0];
+            let least = budget.min_available.map_or(0, |portion| portion.rounded_up(all));
+            let rest =
+                budget.max_unavailable.map_or(0, |portion| all.saturating_sub(portion.rounded_up(all)));
+            (group, up.saturating_sub_unsigned(least.max(rest)))
+        });
+        Self { budgets, groups: room.collect() }
+    }
+
+    /// Lets a site go down, if each of its groups allows that.
+    ///
+    /// A failing site always may, since the change may mend it. An offline site may be at work, so the others
+    /// must suffice.
+    fn take(&mut self, site: &'a Site<'a>) -> bool {
+        let cost = isize::from(is_up(site));
+        if site.failure().is_none() && groups(self.budgets, site).any(|group| self.groups[&group] < cost) {
+            return false;
+        }
+        for group in groups(self.budgets, site) {
+            self.groups.entry(group).and_modify(|room| *room -= cost);
+        }
+        true
+    }
+}
+
+fn is_up(site: &Site<'_>) -> bool {
+    site.is_online && !matches!(site.progress, Progress::Updating | Progress::Failed(_))
+}
+
+/// Returns the groups of a site. A budget does not cover sites that lack one of its labels.
+fn groups<'a>(budgets: &'a [DisruptionBudget], site: &'a Site<'a>) -> impl Iterator<Item = Group<'a>> {
+    budgets.iter().enumerate().filter_map(|(index, budget)| {
+        Some((index, budget.group_by.iter().map(|key| site.subject.label(key)).collect::<Option<_>>()?))
+    })
+}
