@@ -4,6 +4,7 @@ pub(crate) mod presence;
 pub(crate) mod profile_status;
 pub(crate) mod resolved_site;
 pub(crate) mod resolved_sites;
+pub(crate) mod rollouts;
 pub(crate) mod site_status;
 pub(crate) mod sites;
 pub(crate) mod statuses;

@@ -124,6 +124,11 @@ pub trait Backend: Send + Sync + 'static {
         Presence::default()
     }
 
+    /// Returns whether this node has a session with the hub that has this key. By default, it has none.
+    fn has_link_to_hub(&self, _key: Author) -> bool {
+        false
+    }
+
     /// Checks that the node is ready to serve. The error gives the reason.
     fn ready(&self) -> Result<(), String> {
         Ok(())
@@ -315,6 +320,7 @@ struct Shared {
     /// Permit for questions that are larger than other requests.
     large_questions: Semaphore,
     sites: fleet::site_status::Cache,
+    rollout_waits: fleet::rollouts::Waits,
     recent: Mutex<propagation::progress::Recent>,
     counters: http::metrics::Counters,
 }
@@ -334,6 +340,7 @@ impl Api {
             bundles: Arc::new(Semaphore::new(BUNDLES_MAX)),
             large_questions: Semaphore::new(1),
             sites: fleet::site_status::Cache::default(),
+            rollout_waits: fleet::rollouts::Waits::default(),
             recent: Mutex::default(),
             counters: http::metrics::Counters::default(),
         }))

@@ -40,6 +40,8 @@ pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<
 /// `GET /v1/status`.
 pub(crate) async fn status(State(api): State<Api>) -> Answer {
     let Json(mut status) = operate(&api, Operation::Status).await?;
+    status["drift"] = json!(crate::http::metrics::sites::drift_counts(&api).await?);
+    status["rollouts"] = crate::fleet::rollouts::progress::open(&api).await?.into();
     // Only hubs know of other sites.
     if api.local().site.is_none() {
         status["changes"] = api.progress(CHANGES_SHOWN).await?.into();

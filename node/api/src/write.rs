@@ -111,7 +111,7 @@ pub(crate) struct WriteOutcome {
 
 /// Plans and stages a write in one turn of the owner, so that no other write comes between.
 pub(crate) fn write(api: &Api, held: &mut Held, request: WriteRequest) -> Result<WriteOutcome, StatusError> {
-    Plan::new(api, held, request)?.write(held)
+    Plan::new(api, held, request)?.write(api, held)
 }
 
 /// Checks that this node takes changes, and that they can have effect.

@@ -76,6 +76,10 @@ impl Backend for Runtime {
         }
     }
 
+    fn has_link_to_hub(&self, key: Author) -> bool {
+        self.presences().hub(key).is_some_and(|(_, is_connected)| is_connected)
+    }
+
     fn deliveries(
         &self,
         place: EventPlace,

@@ -33,6 +33,7 @@ use crate::{EdgeOptions, Runtime};
 
 pub use crate::Active;
 pub use apply::Applier;
+pub use apply::check::Check;
 #[doc(hidden)]
 pub use apply::files as render;
 pub use apply::hook::{HOOK_TIMEOUT, Hook, HookError};

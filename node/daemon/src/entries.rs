@@ -6,14 +6,12 @@
 //! Nodes of the first release end each session in which an entry occurs. So each hub states in its status that it knows
 //! entries. While a hub of the fleet does not, this node neither writes entries nor asks for them.
 
-use driftless_core::ids::Author;
-use driftless_core::name::{Document, FLEET_NAMESPACE, Kind, Scope};
-use driftless_core::replica::LabelSelector;
+use driftless_core::name::Scope;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs;
 use driftless_store::{Error, Watchers};
 use driftless_sync::proto::{Interest, PeerKind};
-use serde_json::Value;
 
 /// Field in the status of a hub that knows entries.
 pub(crate) const KNOWN: &str = "entries";
@@ -81,25 +79,10 @@ impl Entries {
 
 impl Hubs {
     fn of(replica: &Held) -> Result<Self, StoreError> {
-        let mut found = Self::Unheard;
-        for hub in replica.list(Kind::Hub, None, &LabelSelector::new())? {
-            let key = hub.resource.pointer("/spec/key").and_then(Value::as_str);
-            let key: Option<Author> = key.and_then(|key| key.parse().ok());
-            if key.is_some_and(|key| replica.authority().is_revoked(&key)) {
-                continue;
-            }
-            let name = hub.document.name();
-            if key != Some(replica.author()) && !knows(replica, name)? {
-                return Ok(Self::Old(name.to_owned()));
-            }
-            found = Self::Ready;
-        }
-        Ok(found)
+        Ok(match hubs::lacking(replica, KNOWN)? {
+            Some(name) => Self::Old(name),
+            None if hubs::enrolled(replica)?.is_empty() => Self::Unheard,
+            None => Self::Ready,
+        })
     }
-}
-
-fn knows(replica: &Held, hub: &str) -> Result<bool, StoreError> {
-    let status = Document::new(Kind::HubStatus, FLEET_NAMESPACE, hub).expect("a hub's name is a label");
-    let status = replica.get(&status)?;
-    Ok(status.is_some_and(|status| status.resource["spec"][KNOWN] == Value::Bool(true)))
 }

@@ -228,6 +228,14 @@ pub async fn start_hub(options: HubOptions) -> Result<Daemon, DaemonError> {
 
 /// Starts an edge. The first start needs a token.
 pub async fn start_edge(options: EdgeOptions) -> Result<Daemon, DaemonError> {
+    start_checked_edge(options, None).await
+}
+
+/// Starts an edge that also checks its application.
+pub async fn start_checked_edge(
+    options: EdgeOptions,
+    check: Option<edge::Check>,
+) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, options.render.as_deref())?;
     let socket = bind(options.listen)?;
     let identity = edge_identity(&options).await?;
@@ -243,6 +251,7 @@ pub async fn start_edge(options: EdgeOptions) -> Result<Daemon, DaemonError> {
     let kind = PeerKind::Site { namespace: namespace.clone(), site: site.clone(), node };
     let (mut applier, inventory, active) = edge::tasks(place, edge::EdgeConfig::from(&options));
     applier.wait_for_earlier_runs(&options.data_dir);
+    applier.check_with(check);
     let ending = applier.ending();
     let start = Start {
         identity,
@@ -446,13 +455,14 @@ impl Start {
         };
         let runtime = Runtime::new(handle, shared);
         let (stop, stopping) = watch::channel(false);
+        let served = Api::new(Arc::new(runtime.clone()));
         let server = Server {
             tls,
             identify: {
                 let runtime = runtime.clone();
                 Arc::new(move |chain| runtime.holder_of_certificate(chain))
             },
-            router: Api::new(Arc::new(runtime.clone())).router(),
+            router: served.clone().router(),
         };
         let api = tokio::spawn(server.run(listener, stopping));
         let mut tasks = JoinSet::new();
@@ -463,6 +473,7 @@ impl Start {
         tasks.spawn(compaction::remove_backups(data_dir.join(STORE_DIR)));
         if matches!(runtime.identity().role, Role::Hub { .. }) {
             tasks.spawn(override_expiry::watch(runtime.clone()));
+            tasks.spawn(served.coordinate_rollouts(runtime.identity().principal().to_string()));
             tasks.spawn(deletion::watch(runtime.clone()));
             tasks.spawn(people::watch(runtime.clone(), data_dir.to_owned()));
         }

@@ -27,7 +27,7 @@ const DRIFT_MS_MAX: u64 = 1_500;
 #[derive(Debug, Clone)]
 pub(crate) struct ShownPresence {
     pub(super) presence: Presence,
-    phase: &'static str,
+    pub(super) phase: &'static str,
     /// Whether the status names times: the site is away, or the hub that reports it is.
     names_times: bool,
 }

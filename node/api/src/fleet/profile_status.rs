@@ -1,7 +1,7 @@
 //! The status of a profile, computed by the node that answers.
 //!
-//! It counts the sites that the profile applies to, from their resolution and their own reports. Nothing of
-//! it is stored.
+//! It counts the sites that the profile applies to, from their resolution and their own reports. Only the
+//! moves of rollouts are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,8 @@ pub(crate) type Reaches = BTreeMap<String, Reach>;
 pub(crate) struct Published {
     revision: String,
     lifecycle: Option<String>,
+    /// What hubs wrote for rollouts.
+    stored: Value,
 }
 
 impl Published {
@@ -30,7 +32,7 @@ impl Published {
     pub(crate) fn of(profile: &Value) -> Self {
         let spec = &profile["spec"];
         let lifecycle = spec["lifecycle"].as_str().map(str::to_owned);
-        Self { revision: short(&revision(spec)).to_owned(), lifecycle }
+        Self { revision: short(&revision(spec)).to_owned(), lifecycle, stored: profile["status"].clone() }
     }
 }
 
@@ -122,7 +124,7 @@ fn note(notes: &mut BTreeSet<String>, what: impl FnOnce() -> String) {
 impl Reach {
     /// Returns the status of a profile.
     pub(crate) fn status(&self, profile: &Published) -> Value {
-        json!({
+        let mut status = json!({
             "revision": profile.revision,
             "matched": self.matched,
             "applied": self.applied,
@@ -137,7 +139,11 @@ impl Reach {
                 noted("Denied", self.denied, &self.denials, "WriteDenied"),
                 noted("Failed", self.failed, &self.failures, "SitesFailed"),
             ],
-        })
+        });
+        for field in ["moves", "since"].into_iter().filter(|field| !profile.stored[field].is_null()) {
+            status[field] = profile.stored[field].clone();
+        }
+        status
     }
 
     fn matches(&self, lifecycle: Option<&str>) -> Value {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use driftless_core::resolve::{Ambiguity, Denied, Inputs, resolve};
 use driftless_fleet::inputs::SiteFacts;
-use driftless_fleet::site_reports::{Report, reports};
+use driftless_fleet::site_reports::{COMPLIANT, HEALTHY, OUTSIDE_WINDOW, Report, reports};
 use serde_json::{Value, json};
 
 /// Summary of a site's resolution.
@@ -16,10 +16,14 @@ pub(crate) struct Outcome {
     pub(crate) overrides: Vec<String>,
     /// Names of the apps in the desired configuration.
     pub(crate) apps: Vec<String>,
+    /// The apps that follow a channel, each with that channel.
+    pub(super) channels: Vec<(String, String)>,
     pub(crate) conditions: Vec<Value>,
     pub(crate) failed: Option<(String, String)>,
     /// Profile that caused the failure.
     pub(crate) at_fault: Option<String>,
+    /// App that caused the failure.
+    pub(super) app_at_fault: Option<String>,
     pub(crate) ambiguous: Vec<Ambiguity>,
     pub(crate) denied: Vec<Denied>,
 }
@@ -35,15 +39,19 @@ impl Outcome {
     pub(crate) fn of(inputs: &Inputs<'_>) -> Self {
         let resolution = resolve(inputs);
         let conditions = resolution.conditions.iter();
+        let at_fault =
+            |kind| Some(resolution.failed.as_ref()?.object.as_deref()?.strip_prefix(kind)?.to_owned());
+        let apps = resolution.apps.as_object().into_iter().flatten();
         Self {
+            channels: apps
+                .filter_map(|(app, run)| Some((app.clone(), run["channel"].as_str()?.to_owned())))
+                .collect(),
             conditions: conditions
                 .filter(|found| found.type_ != "ResolutionFailed")
                 .map(|found| condition(&found.type_, &found.status, &found.reason, &found.message))
                 .collect(),
-            at_fault: resolution
-                .failed
-                .as_ref()
-                .and_then(|failure| failure.object.as_deref()?.strip_prefix("profile/").map(str::to_owned)),
+            at_fault: at_fault("profile/"),
+            app_at_fault: at_fault("app/"),
             failed: resolution.failed.map(|failure| (failure.reason.to_owned(), failure.to_string())),
             overrides: resolution.overrides,
             apps: resolution.apps.as_object().into_iter().flatten().map(|(app, _)| app.clone()).collect(),
@@ -90,6 +98,34 @@ impl Resolved {
         let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
         let (report, condition) = found.min_by_key(|(_, condition)| condition["status"] != "False")?;
         Some(self.by(&report, condition.clone()))
+    }
+
+    /// Returns the condition `Healthy`, if a node of the site has a check.
+    pub(crate) fn healthy(&self) -> Option<Value> {
+        self.worst(HEALTHY, "NoCheck")
+    }
+
+    /// Returns the condition `Compliant`, if a node of the site observes anything.
+    pub(crate) fn compliant(&self, is_heard: bool) -> Option<Value> {
+        let found = self.worst(COMPLIANT, "NothingObserved")?;
+        let unknown = |reason, message| Some(condition(COMPLIANT, "Unknown", reason, message));
+        if found["status"] == "True" && !is_heard {
+            return unknown("NotConnected", "the site had no drift when it was last heard");
+        }
+        if found["status"] == "True" && self.reports().any(|report| report.condition(COMPLIANT).is_none()) {
+            return unknown("OlderNode", "a node of the site runs a release that reports no drift");
+        }
+        Some(found)
+    }
+
+    /// Returns the worst condition of a type among the nodes, without those that give the reason `idle`.
+    fn worst(&self, kind: &str, idle: &str) -> Option<Value> {
+        let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
+        let found = found.filter(|(_, found)| found["reason"] != idle);
+        let (report, worst) = found.min_by_key(|(_, found)| {
+            (found["status"] != "False", found["status"] == "True", found["message"] == "")
+        })?;
+        Some(self.by(&report, worst.clone()))
     }
 
     /// Returns the reason that a node gives for not running the current desired configuration.
@@ -168,7 +204,7 @@ pub(crate) fn condition(kind: &str, status: &str, reason: &str, message: &str) -
 }
 
 /// Reasons for not running the desired configuration that are no failures.
-pub(super) const WAITS: [&str; 3] = ["Held", "Pending", "NoProfile"];
+pub(super) const WAITS: [&str; 4] = ["Held", OUTSIDE_WINDOW, "Pending", "NoProfile"];
 
 /// Returns the hash of the active configuration, as the site reports it.
 pub(crate) fn active_hash(site: &SiteFacts) -> Option<&str> {

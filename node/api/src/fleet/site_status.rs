@@ -170,6 +170,7 @@ pub(super) fn status(api: &Api, resolved: &Resolved, shown: &ShownPresence) -> V
     let mut conditions = vec![resolved.resolves(), synced(&shown.presence), resolved.applied()];
     conditions.extend(resolved.outcome.conditions.iter().cloned());
     conditions.extend(SITE_SAYS.iter().filter_map(|kind| resolved.reported(kind)));
+    conditions.extend(resolved.healthy().into_iter().chain(resolved.compliant(shown.phase == "Fresh")));
     status.insert("conditions".to_owned(), Value::Array(conditions));
     Value::Object(status)
 }

@@ -1,7 +1,7 @@
 //! `GET /metrics` returns metrics as text. Each number is read from its source, or counted where it occurs.
 
 mod latency;
-mod sites;
+pub(crate) mod sites;
 mod text;
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -321,7 +321,7 @@ impl MaxSites {
             StatusError::too_many_sites(format!(
                 "this would change what {changed} of {sites} sites should run, and at most {limit} may \
                  change: {}{more}. Nothing was changed. Check the change with `driftless diff`, then add \
-                 --yes or --max-sites {changed}",
+                 --yes or --max-sites {changed}. `driftless apply --rollout` changes a profile or an app in waves",
                 first.join(", ")
             ))
         })

@@ -7,6 +7,7 @@ use driftless_identity::caller::Right::{Administer, Read, Write};
 use super::{health, metrics};
 use crate::access::Needs::{Credential, Everywhere, Glance, Nothing, There};
 use crate::access::Routes;
+use crate::fleet::rollouts;
 use crate::history::{self, audit, blame, changes, conflicts, revert};
 use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
@@ -108,6 +109,7 @@ fn reading(routes: Routes) -> Routes {
         .get("/v1/render", There(Read), render::render)
         .get("/v1/why", There(Read), why::why)
         .get("/v1/why-not", There(Read), why::why_not)
+        .get("/v1/rollouts/{namespace}/{name}", There(Read), rollouts::progress::of_one)
         .get("/v1/audit", There(Read), audit::audit)
         .get("/v1/conflicts", There(Read), conflicts::list)
         .get("/v1/history/{kind}/{name}", There(Read), history::fleet_wide)

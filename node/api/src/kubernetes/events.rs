@@ -6,7 +6,6 @@
 mod derived;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -20,11 +19,10 @@ use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
-use self::derived::{Source, of_document, of_failure};
+use self::derived::{Source, of_document, of_site};
 use super::selector::{FieldSelector, LabelSelector, SelectorError};
 use crate::access::check_reading_in;
 use crate::documents::{DOCUMENTS_PER_READ, views};
-use crate::fleet::resolved_site::Resolved;
 use crate::fleet::resolved_sites::every_site;
 use crate::fleet::site_status::resolved;
 use crate::history::changes::waiter;
@@ -237,12 +235,8 @@ impl Selection {
                 sites.extend(every_site(api, &namespace).await?.values().cloned());
             }
         }
-        let event = |site: &Arc<Resolved>| {
-            self.caller.may_read_document(api.local(), &site.facts.document).ok()?;
-            let why = site.failure()?;
-            Some(of_failure(&site.facts.document, &site.facts.resource, &why, api.now_ms(), source))
-        };
-        Ok(sites.iter().filter_map(event).take(EVENTS_MAX).collect())
+        sites.retain(|site| self.caller.may_read_document(api.local(), &site.facts.document).is_ok());
+        Ok(sites.iter().flat_map(|site| of_site(site, api.now_ms(), source)).take(EVENTS_MAX).collect())
     }
 }
 

@@ -123,8 +123,7 @@ pub const SERVED: &[Served] = &[
         short: &["ro"],
         in_all: true,
         writable: true,
-        about: "Rollout is a plan to move an application or a profile to another version, wave by wave; no node carries \
-                it out yet.",
+        about: "Rollout moves a profile or a channel of an application to another version, wave by wave.",
     },
     Served {
         kind: Kind::Site,

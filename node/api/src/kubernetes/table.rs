@@ -209,13 +209,17 @@ fn rollouts() -> Vec<Column> {
                 |field: &str| rollout.pointer(&format!("/spec/subject/{field}")).and_then(Value::as_str);
             json!(format!("{}/{}", subject("kind").unwrap_or("?"), subject("name").unwrap_or("?")))
         }),
-        text("To", |rollout, _| match rollout.pointer("/spec/subject/to") {
-            Some(to) => to.clone(),
-            None => short(rollout, "/spec/subject/toRevision"),
+        text("To", |rollout, _| {
+            match rollout.pointer("/status/to").or(rollout.pointer("/spec/subject/to")) {
+                Some(to) => to.clone(),
+                None => short(rollout, "/spec/subject/toRevision"),
+            }
         }),
-        text("State", |rollout, _| or_unknown(rollout, "/spec/state")),
+        text("State", |rollout, _| rollout["spec"].get("state").cloned().unwrap_or(json!("Run"))),
         number("Waves", |rollout, _| count(rollout, "/spec/waves")),
         text("Coordinator", |rollout, _| at(rollout, "/spec/coordinator")),
+        text("Phase", |rollout, _| or_unknown(rollout, "/status/phase")),
+        text("Wave", |rollout, _| at(rollout, "/status/wave")),
         AGE,
     ]
 }

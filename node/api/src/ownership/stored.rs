@@ -79,9 +79,15 @@ fn parsed(text: &str) -> Option<(Manager, Option<String>, Value)> {
 
 /// Returns the fields that a manager owns if it wrote the whole resource.
 fn all_fields(resource: &Value, operation: Operation) -> FieldSet {
-    let fields = match operation {
+    let mut fields = match operation {
         Operation::Apply => fields_of(resource, Shape::Resource),
         Operation::Update => compare(None, Some(resource), Shape::Resource).changed,
     };
+    // Hubs write the status of these kinds for rollouts.
+    if matches!(resource["kind"].as_str(), Some("Profile" | "App" | "Rollout")) {
+        let mut status = FieldSet::default();
+        status.put("f:status".to_owned(), fields.below("f:status").cloned().unwrap_or_default());
+        fields = fields.difference(&status);
+    }
     fields.difference(&unowned())
 }

@@ -11,11 +11,12 @@ use axum::http::Uri;
 use driftless_core::document::DocumentState;
 use driftless_core::json::pointer::below;
 use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::moves::REVISION_SLOT;
 use driftless_core::resolve::path::Path;
 use driftless_core::resolve::{
     Contribution, ExplainError, Explanation, Layer, WhyNot, resolve_and_explain, short, why_not as term,
 };
-use driftless_fleet::inputs::applying_state;
+use driftless_fleet::inputs::{applying_state, state_at};
 use driftless_format::time::rfc3339;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -62,7 +63,11 @@ pub(crate) async fn why(
             let explained = api.read(move |held| {
                 let about = about_now(&own, held, &site)?;
                 Explained::of(&about, &path, |document| {
-                    applying_state(held, document).map_err(StatusError::internal)
+                    let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
+                        Some(revision) => state_at(held, document, revision),
+                        None => applying_state(held, document),
+                    };
+                    state.map_err(StatusError::internal)
                 })
             });
             explained.await??
@@ -116,7 +121,11 @@ impl Explained {
 
 fn past_state(about: &About, document: &Document) -> Result<Option<Arc<DocumentState>>, StatusError> {
     let Some(past) = &about.past else { return Ok(None) };
-    past.applying_state(document).map_err(|forgotten| as_of::gone(&forgotten))
+    let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
+        Some(revision) => past.state_at(document, revision),
+        None => past.applying_state(document),
+    };
+    state.map_err(|forgotten| as_of::gone(&forgotten))
 }
 
 /// Lists the existing keys near a path, in case of a typing error.

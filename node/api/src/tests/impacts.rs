@@ -258,7 +258,7 @@ async fn a_profile_that_fails_says_so_to_every_writer() {
 }
 
 #[tokio::test]
-async fn a_rollout_is_taken_with_the_warning_that_no_node_carries_it_out() {
+async fn a_rollout_that_cannot_begin_is_taken_with_the_reason() {
     let rig = Rig::hub();
     let rollout = json!({
         "metadata": {"name": "pos-2"},
@@ -266,7 +266,7 @@ async fn a_rollout_is_taken_with_the_warning_that_no_node_carries_it_out() {
     });
     let created = rig.post("/apis/driftless.dev/v1/namespaces/acme/rollouts", &rollout).await;
     assert_eq!(created.status, StatusCode::CREATED, "{}", created.text);
-    assert!(warned(&created).contains("no node carries rollouts out yet"), "{:?}", created.headers);
+    assert!(warned(&created).contains("it waits: its subject does not exist"), "{:?}", created.headers);
 }
 
 fn warned(answer: &Answer) -> String {

@@ -34,7 +34,7 @@ pub(crate) async fn write_within(
         // No other write comes between in one turn of the owner.
         let written = api.write(move |held| {
             let (plan, warnings) = planned(&own, held, request)?;
-            Ok(WriteOutcome { warnings, ..plan.write(held)? })
+            Ok(WriteOutcome { warnings, ..plan.write(&own, held)? })
         });
         return written.await?;
     }

@@ -3,6 +3,8 @@
 use driftless_core::name::Document;
 use driftless_core::schema::names::check_label_key;
 use driftless_core::schema::validate_metadata;
+use driftless_fleet::drift::{MODES, Rules};
+use driftless_fleet::window::{TIME_ZONE, WINDOW, Windows, setting};
 use serde_json::{Map, Value};
 
 use super::causes;
@@ -38,11 +40,26 @@ pub(super) fn check(document: &Document, live: Option<&Value>, resource: &Value)
     let mut found = causes(validate_metadata(metadata).err().unwrap_or_default());
     found.extend(of_annotations(&before["annotations"], &metadata["annotations"]));
     found.extend(of_finalizers(before, metadata));
+    found.extend(of_settings(live, resource));
     let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
     if owners.filter(|owner| owner["controller"] == true).count() > 1 {
         found.push(cause("metadata.ownerReferences", "only one owner can have controller set to true"));
     }
     if found.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(document), found)) }
+}
+
+/// Checks changed labels and annotations that edges act on.
+fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = Cause> {
+    [WINDOW, TIME_ZONE, MODES].into_iter().filter_map(move |key| {
+        let text =
+            setting(resource, key).filter(|text| live.and_then(|live| setting(live, key)) != Some(text))?;
+        let why = match key {
+            WINDOW => Windows::new(text, Some("UTC")).err(),
+            TIME_ZONE => Windows::new("always", Some(text)).err(),
+            _ => Rules::parse(text).err(),
+        };
+        Some(cause("metadata", format!("{key}: {}", why?)))
+    })
 }
 
 fn cause(field: &str, message: impl Into<String>) -> Cause {

@@ -4,11 +4,13 @@
 
 use driftless_core::replica::{PlannedResource, View, merge_patch};
 use driftless_core::schema;
+use driftless_fleet::held::Held;
+use driftless_fleet::rollout::keep_status;
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use super::metadata_rules::{self, normalized};
-use super::{UnknownFields, Wish, WriteRequest, json_patch, refusal, with_identity, written_part};
+use super::{UnknownFields, Wish, WriteRequest, causes, json_patch, refusal, with_identity, written_part};
 use crate::Api;
 use crate::http::status_error::{Cause, StatusError, named};
 use crate::kubernetes::resource_version;
@@ -27,6 +29,7 @@ pub(super) enum Next {
 /// Works out what a request leads to, with warnings about the request.
 pub(super) fn next(
     api: &Api,
+    held: &Held,
     request: &WriteRequest,
     before: Option<&View>,
 ) -> Result<(Next, Vec<String>), StatusError> {
@@ -76,9 +79,12 @@ pub(super) fn next(
     resource["metadata"]["managedFields"] = owners.to_json();
     let is_marked = resource["metadata"]["deletionTimestamp"].is_string();
     let is_held = resource["metadata"]["finalizers"].is_array();
-    let resource = metadata::stored(resource, before.map(|view| &*view.resource));
+    let mut resource = metadata::stored(resource, before.map(|view| &*view.resource));
     if is_marked && !is_held {
         return Ok((Next::Gone(resource), warnings));
+    }
+    if let Some(error) = keep_status(held, document, before, &mut resource).map_err(StatusError::internal)? {
+        return Err(StatusError::invalid(named(document), causes(vec![error])));
     }
     let planned = match (&request.wish, before) {
         (Wish::Merge(named) | Wish::Apply { config: named, .. }, Some(before)) => {

@@ -6,6 +6,7 @@
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Precondition, View, Write};
 use driftless_fleet::held::Held;
+use driftless_fleet::rollout::{Rollout, Writer};
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
@@ -38,7 +39,18 @@ impl Plan {
         check_may_write(held)?;
         let before = held.get(&request.document).map_err(StatusError::internal)?;
         check_preconditions(&request, before.as_ref())?;
-        let (after, warnings) = next(api, &request, before.as_ref())?;
+        let (after, mut warnings) = next(api, held, &request, before.as_ref())?;
+        if let (Kind::Rollout, Next::Resource(planned)) = (request.document.kind(), &after) {
+            let view = View {
+                document: request.document.clone(),
+                resource: planned.resource().clone().into(),
+                version: 0,
+            };
+            let obstacle = Rollout::of(held, view).and_then(|rollout| rollout.obstacle(held));
+            warnings.extend(
+                obstacle.map_err(StatusError::internal)?.map(|wait| format!("it waits: {}", wait.message)),
+            );
+        }
         let plan = Self {
             document: request.document,
             before,
@@ -72,7 +84,7 @@ impl Plan {
     }
 
     /// Stages the change, in the turn of the owner that planned it. A dry run stages nothing.
-    pub(crate) fn write(self, held: &mut Held) -> Result<WriteOutcome, StatusError> {
+    pub(crate) fn write(self, api: &Api, held: &mut Held) -> Result<WriteOutcome, StatusError> {
         let outcome = self.preview();
         if self.is_dry_run {
             return Ok(outcome);
@@ -84,13 +96,21 @@ impl Plan {
         let write = Write {
             document: self.document.clone(),
             change,
-            by: self.by,
+            by: self.by.clone(),
             reason: self.reason,
             time_ms: self.time_ms,
             author: None,
             precondition: Precondition::None,
         };
         let written = held.write(write).map_err(|error| refusal(&self.document, error))?;
+        if self.document.kind() == Kind::Rollout {
+            // One commit holds both, so a client that has its answer knows that the rollout has stopped.
+            let mut writer =
+                Writer { replica: held, hub: &api.local().node, by: &self.by, now_ms: self.time_ms };
+            writer.follow(&self.document).map_err(|error| {
+                StatusError::internal(format!("the Rollout is written, and its subject is not yet: {error}"))
+            })?;
+        }
         Ok(WriteOutcome { view: written.view.unwrap_or(outcome.view), ..outcome })
     }
 
@@ -104,7 +124,7 @@ impl Plan {
         }
         // The site of an override may have changed what it allows.
         self.check_enforcement(api, held)?;
-        self.write(held).map(Some)
+        self.write(api, held).map(Some)
     }
 
     /// Returns the outcome of a dry run: the resource with the metadata that exists so far.

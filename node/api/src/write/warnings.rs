@@ -18,9 +18,6 @@ use crate::resolution::impact::{Changed, Effect};
 const CHARS_MAX: usize = 1_000;
 /// Conditions of a resource that show a problem.
 const BAD: [&str; 2] = ["Ambiguous", "Failed"];
-/// Warning that nodes do not carry out a Rollout.
-const ROLLOUT: &str = "no node carries rollouts out yet, so this is only stored: move the channel of the \
-                       app, or spec.revision of the profile, yourself";
 
 /// Returns warnings about sites that a change leaves without a valid configuration: one sentence for each
 /// cause.
@@ -51,18 +48,9 @@ pub(crate) fn of_resource(document: &Document, resource: &Value, of_sites: &[Str
         let kind = condition["type"].as_str().filter(|kind| BAD.contains(kind) && !is_told(kind))?;
         Some(format!("{kind}: {}", condition["message"].as_str().unwrap_or_default()))
     });
-    let is_rollout = document.kind() == Kind::Rollout && resource.is_object();
-    let kept = is_rollout.then(|| ROLLOUT.to_owned());
     let idle = of_profile(document, resource);
     let name = format!("{}/{}", Served::by_kind(document.kind()).singular, document.name());
-    of_sites
-        .iter()
-        .cloned()
-        .chain(bad)
-        .chain(kept)
-        .chain(idle)
-        .map(|said| format!("{name}: {said}"))
-        .collect()
+    of_sites.iter().cloned().chain(bad).chain(idle).map(|said| format!("{name}: {said}")).collect()
 }
 
 /// Returns warnings about parts of a profile that have no effect.
@@ -71,7 +59,7 @@ fn of_profile(document: &Document, profile: &Value) -> Vec<String> {
         return vec![];
     }
     let pinned = pin(profile).map(|pin| {
-        format!("it is pinned to revision {pin}: other changes take effect when spec.revision moves")
+        format!("it is pinned to revision {pin}: other changes take effect when spec.revision moves, as by a rollout")
     });
     let unprotected = unprotected(&profile["spec"]);
     let unprotected = (!unprotected.is_empty()).then(|| {

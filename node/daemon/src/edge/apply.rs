@@ -3,9 +3,10 @@
 //! Each round has these steps:
 //!
 //! 1. Read the changes of the replica, and resolve the site if they can matter.
-//! 2. If the desired configuration is not active, and no hold freezes it, apply it (`take_up`).
-//! 3. Report the result in the site's status.
-//! 4. Wait for the next change.
+//! 2. If the desired configuration is not active, and no hold or window delays it, apply it (`take_up`).
+//! 3. Observe the `target`, and report or restore `drift`.
+//! 4. Report the result in the site's status.
+//! 5. Wait for the next change.
 //!
 //! Changes that arrive while a command runs are handled together afterwards.
 //!
@@ -13,11 +14,15 @@
 //! The edge tries again with growing pauses, until another configuration is desired.
 
 pub(super) mod active;
+pub(super) mod check;
 pub(super) mod desired;
+mod drift;
 pub mod files;
 pub(super) mod folder;
 pub(super) mod hook;
+mod host;
 mod take_up;
+mod target;
 pub(super) mod turn;
 
 use std::collections::BTreeSet;
@@ -39,17 +44,20 @@ use tokio::time::Instant;
 
 use super::apply::active::Config;
 use super::apply::desired::{Wanted, look};
-use super::apply::folder::Folder;
 use super::apply::hook::Hook;
 use super::checkpoints::Checkpoints;
 use super::status::{self, Condition, Report};
 use super::{Active, read, write};
+use check::{Check, Checking};
+use drift::Drift;
+use host::Host;
 use take_up::Failure;
+use target::{Health, Refusal, Target};
 
 /// First pause after a failure; each further one is twice as long.
 const RETRY_FIRST: Duration = Duration::from_secs(3);
-/// Interval at which the edge checks whether the files were touched.
-const FILES_EVERY: Duration = Duration::from_secs(5);
+/// Interval at which a waiting change looks at the clock. Windows open at full minutes.
+const DELAY_MS: u64 = 60_000;
 /// Time for which changes are gathered, so that a burst is applied once.
 const SETTLE: Duration = Duration::from_millis(20);
 /// Pause after resolving, as a multiple of its duration. While an edge fetches its first events, this leaves
@@ -65,16 +73,12 @@ const LOCK_FILE: &str = "on-change.lock";
 #[derive(Debug)]
 pub struct Applier {
     place: Place,
-    folder: Option<Folder>,
-    hook: Option<Hook>,
-    /// Lock file for the commands of this node and of its earlier runs, if there is a data directory.
-    lock: Option<PathBuf>,
+    host: Host,
     published: watch::Sender<Option<Arc<Value>>>,
     inventory: watch::Receiver<Option<Condition>>,
     /// Signals that the node is about to stop.
     ending: watch::Receiver<bool>,
     retry_first: Duration,
-    files_every: Duration,
 }
 
 impl Applier {
@@ -87,14 +91,11 @@ impl Applier {
         let (published, active) = watch::channel(None);
         let applier = Self {
             place,
-            folder: render.map(|dir| Folder::new(dir, || Ok(()))),
-            hook,
-            lock: None,
+            host: Host::new(render, hook),
             published,
             inventory,
             ending: watch::channel(false).1,
             retry_first: RETRY_FIRST,
-            files_every: FILES_EVERY,
         };
         (applier, active)
     }
@@ -102,7 +103,12 @@ impl Applier {
     /// Makes `--on-change` commands wait until the command of an earlier run with this data directory has
     /// ended.
     pub(crate) fn wait_for_earlier_runs(&mut self, data_dir: &Path) {
-        self.lock = Some(data_dir.join(LOCK_FILE));
+        self.host.lock = Some(data_dir.join(LOCK_FILE));
+    }
+
+    /// Sets the command that checks the application.
+    pub fn check_with(&mut self, check: Option<Check>) {
+        self.host.check = check.map(Checking::new);
     }
 
     /// Returns a sender that ends the applier in an orderly way. After `true`, the applier finishes its
@@ -155,8 +161,12 @@ struct Run {
     relevant: Relevant,
     /// Duration of the last resolution.
     looked_for: Duration,
-    /// Whether the rendered files are those of the active configuration.
-    files_agree: bool,
+    target: Box<dyn Target>,
+    has_hook: bool,
+    /// Why the desired configuration waited in the last round.
+    delay: Option<Refusal>,
+    health: Health,
+    drift: Drift,
     /// Whether the application has the active configuration: the last `--on-change` command was for it, and
     /// ended with 0.
     application_agrees: bool,
@@ -169,7 +179,7 @@ struct Run {
 impl Run {
     /// Continues where the last run ended or was killed.
     async fn begin(
-        applier: Applier,
+        mut applier: Applier,
         backend: Arc<dyn Backend>,
         interest: watch::Sender<BTreeSet<Scope>>,
     ) -> Result<Self, Stopping> {
@@ -177,19 +187,24 @@ impl Run {
         let place = applier.place.clone();
         let last = read(&*backend, move |held| {
             let (hook, is_taken_up) = status::last_hook(held, &place)?;
-            Ok::<_, StoreError>((hook, is_taken_up && !active::is_being_taken_up(held)?))
+            Ok::<_, StoreError>((
+                hook,
+                is_taken_up && !active::is_being_taken_up(held)?,
+                Drift::load(held, &place)?,
+            ))
         });
-        let (hook, is_taken_up) = last.await?.unwrap_or_else(|error| {
+        let (hook, is_taken_up, drift) = last.await?.unwrap_or_else(|error| {
             tracing::warn!(%error, "the result of the last --on-change command cannot be read");
-            (None, false)
+            (None, false, Drift::default())
         });
-        let has_hook = applier.hook.is_some();
+        let has_hook = applier.host.hook.is_some();
         let active = applier.published.borrow().clone().map(Config::from);
         // The last run may have ended before it reported its last successful command.
         let taken_up =
             active.as_ref().filter(|_| is_taken_up).map(|active| hook::report(active.hash(), &Ok(())));
         let hook = hook.filter(|_| has_hook).map(|said| taken_up.unwrap_or(said));
-        let mut run = Self {
+        Ok(Self {
+            target: Box::new(std::mem::take(&mut applier.host).resumed(active.is_some())),
             active,
             positions: backend.positions(),
             applier,
@@ -199,22 +214,23 @@ impl Run {
             wanted: Wanted::default(),
             relevant: Relevant::default(),
             looked_for: Duration::ZERO,
-            files_agree: true,
+            has_hook,
+            delay: None,
+            health: Health::default(),
+            drift,
             application_agrees: is_taken_up || !has_hook,
             failure: None,
             hook,
             reported: None,
             checkpoints: Checkpoints::default(),
-        };
-        run.take_over_files().await;
-        Ok(run)
+        })
     }
 
     async fn round(&mut self) -> Result<(), Stopping> {
         if self.take_changes().await? || self.wanted.look_again(self.backend.now_ms()).is_some() {
             self.look().await?;
         }
-        self.apply().await?;
+        self.converge().await?;
         self.report().await?;
         self.checkpoints.write_due(&*self.backend).await
     }
@@ -307,16 +323,19 @@ impl Run {
         let now_ms = self.backend.now_ms();
         let failure = self.failure.as_ref().map(|failure| (failure.reason, failure.message.as_str()));
         let active = self.active.as_ref().map(|active| (active, self.application_agrees));
-        let mut conditions = self.wanted.conditions(active, failure, now_ms);
+        let mut conditions = self.wanted.conditions(active, failure, self.delay.as_ref(), now_ms);
+        conditions.extend([self.health.condition(), self.drift.condition()]);
         conditions.extend(self.applier.inventory.borrow().clone());
         conditions
     }
 
     /// Waits for the next reason to run a round.
     async fn wait(&mut self) -> Result<(), Stopping> {
-        let again = self.wanted.look_again(self.backend.now_ms());
+        let now_ms = self.backend.now_ms();
+        let delay = self.delay.as_ref().map(|_| Duration::from_millis(DELAY_MS - now_ms % DELAY_MS));
+        let again = self.wanted.look_again(now_ms).into_iter().chain(delay).min();
         let rest = (self.looked_for * REST).clamp(SETTLE, REST_MAX);
-        let Self { positions, applier, failure, active, .. } = self;
+        let Self { positions, applier, failure, target, .. } = self;
         let again = async {
             match again {
                 Some(left) => tokio::time::sleep(left).await,
@@ -325,24 +344,13 @@ impl Run {
         };
         let retry = async {
             match failure {
-                Some(failure) if !failure.is_over() => tokio::time::sleep_until(failure.again).await,
-                _ => std::future::pending().await,
+                Some(failure) => tokio::time::sleep_until(failure.again).await,
+                None => std::future::pending().await,
             }
         };
         let inventory = async {
             if applier.inventory.changed().await.is_err() {
                 std::future::pending().await
-            }
-        };
-        let files = async {
-            match &applier.folder {
-                Some(folder) if active.is_some() => loop {
-                    tokio::time::sleep(applier.files_every).await;
-                    if !folder.is_untouched() {
-                        return;
-                    }
-                },
-                Some(_) | None => std::future::pending().await,
             }
         };
         let mut ending = applier.ending.clone();
@@ -359,7 +367,7 @@ impl Run {
             () = inventory => {}
             () = retry => {}
             () = again => {}
-            () = files => {}
+            () = target.changed() => {}
             () = ending => {}
         }
         Ok(())

@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 
 use super::inventory::machines;
 use super::{Active, Hook, read, write};
-use crate::{Daemon, DaemonError, EdgeOptions, start_edge};
+use crate::{Daemon, DaemonError, EdgeOptions, start_checked_edge};
 
 /// A node of a site, inside the program that started it.
 ///
@@ -104,6 +104,7 @@ pub enum EdgeError {
 pub struct EdgeBuilder {
     options: EdgeOptions,
     token_file: Option<PathBuf>,
+    check: Option<super::Check>,
 }
 
 impl EdgeBuilder {
@@ -175,6 +176,12 @@ impl EdgeBuilder {
         self
     }
 
+    /// Sets a command that tells whether the application works, and what it runs.
+    pub fn check(mut self, check: super::Check) -> Self {
+        self.check = Some(check);
+        self
+    }
+
     /// Starts the node. The first start joins the fleet and needs a hub; later starts need no network.
     pub async fn start(mut self) -> Result<Edge, EdgeError> {
         if self.options.data_dir.as_os_str().is_empty() {
@@ -186,7 +193,7 @@ impl EdgeBuilder {
             let token = token.map_err(|source| EdgeError::TokenFile { path, source })?;
             self.options.join = Some(token.trim().to_owned());
         }
-        let daemon = start_edge(self.options).await?;
+        let daemon = start_checked_edge(self.options, self.check).await?;
         let Role::Edge { namespace, site, node, .. } = daemon.runtime().identity().role.clone() else {
             unreachable!("start_edge starts edges");
         };
@@ -201,7 +208,7 @@ impl Edge {
     /// Returns a builder to configure and start an edge.
     pub fn builder() -> EdgeBuilder {
         let api = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        EdgeBuilder { options: EdgeOptions { api, ..EdgeOptions::new("") }, token_file: None }
+        EdgeBuilder { options: EdgeOptions { api, ..EdgeOptions::new("") }, token_file: None, check: None }
     }
 
     /// Returns the site and the name of this node.

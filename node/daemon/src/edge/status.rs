@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_api::GROUP_VERSION;
 use driftless_core::authority::{Authority, Enrolment};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, Write, WriteError, merge_patch};
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
-use driftless_fleet::site_reports::{FIELDS, reports};
+use driftless_fleet::site_reports::{FIELDS, TAKEN_UP, reports};
 use driftless_identity::principal::Place;
 use serde_json::{Map, Value, json};
 
@@ -162,6 +162,21 @@ pub(super) fn news(held: &Held, place: &Place, report: &Report) -> Result<Option
 pub(super) fn write(held: &mut Held, place: &Place, report: &Report, now_ms: u64) -> Result<(), WriteError> {
     let Some(resource) = news(held, place, report)? else { return Ok(()) };
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else { return Ok(()) };
+    held.write(Write::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
+}
+
+/// Records the targets of rollouts that the site took up.
+pub(super) fn write_taken_up(
+    held: &mut Held,
+    place: &Place,
+    taken_up: &BTreeMap<String, u64>,
+    now_ms: u64,
+) -> Result<(), WriteError> {
+    let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else { return Ok(()) };
+    let mut resource = held.get(&document)?.map_or_else(|| json!({}), |view| Value::clone(&view.resource));
+    for value in [Value::Null, json!(taken_up)] {
+        merge_patch(&mut resource, &json!({"status": {TAKEN_UP: value}}));
+    }
     held.write(Write::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
 }
 

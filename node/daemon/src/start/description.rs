@@ -21,6 +21,7 @@ pub(super) async fn describe_hub(runtime: Runtime, name: String) {
         env!("CARGO_PKG_VERSION"),
     );
     resource["spec"][entries::KNOWN] = json!(true);
+    resource["spec"][driftless_fleet::rollout::KNOWN] = json!(true);
     let by = runtime.identity().principal().to_string();
     loop {
         let resource = resource.clone();

@@ -5,20 +5,24 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use driftless_core::name::Kind;
+use driftless_fleet::drift;
+use driftless_fleet::rollout::Phase;
+use driftless_fleet::site_reports::OUTSIDE_WINDOW;
+use serde_json::json;
 use tokio::time::Instant;
 
 use crate::Api;
 use crate::fleet::presence;
 use crate::fleet::resolved_site::Resolved;
 use crate::fleet::resolved_sites::every_site;
-use crate::fleet::site_status;
+use crate::fleet::{rollouts, site_status};
 use crate::http::metric::{Metric, MetricKind};
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 
 /// Reasons for which a site does not run its desired configuration. Each site counts under the first one that
 /// holds.
-const REASONS: [&str; 10] = [
+const REASONS: [&str; 11] = [
     NOT_RESOLVED,
     NOT_CONNECTED,
     "HookFailed",
@@ -26,6 +30,7 @@ const REASONS: [&str; 10] = [
     "RenderFailed",
     "NoProfile",
     "Held",
+    OUTSIDE_WINDOW,
     "Pending",
     "NotReported",
     OTHER,
@@ -58,6 +63,8 @@ struct Counts {
     not_applied: BTreeMap<&'static str, usize>,
     ambiguous: usize,
     denied: usize,
+    unhealthy: usize,
+    drift: BTreeMap<&'static str, usize>,
 }
 
 /// Returns the metrics of sites.
@@ -67,7 +74,31 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let label = |name, (value, count): (&str, usize)| (vec![(name, value.to_owned())], count as f64);
     let gauge = |name, help, count: usize| Metric::one(name, help, MetricKind::Gauge, count as f64);
     let reasons = REASONS.map(|reason| (reason, counts.not_applied.get(reason).copied().unwrap_or_default()));
+    let open = rollouts::progress::open(api).await?;
+    let in_phase = |phase| {
+        label(
+            "phase",
+            (&format!("{phase:?}"), open.iter().filter(|open| open["phase"] == json!(phase)).count()),
+        )
+    };
     Ok(vec![
+        Metric {
+            name: "driftless_rollouts",
+            help: "Rollouts that are not over, by phase.",
+            kind: MetricKind::Gauge,
+            samples: Phase::OPEN.map(in_phase).into(),
+        },
+        Metric {
+            name: "driftless_sites_drift",
+            help: "Sites by whether they have what their edges applied. At most a minute old.",
+            kind: MetricKind::Gauge,
+            samples: counts.by_drift().into_iter().map(|state| label("state", state)).collect(),
+        },
+        gauge(
+            "driftless_sites_unhealthy",
+            "Sites whose check fails. At most a minute old.",
+            counts.unhealthy,
+        ),
         Metric {
             name: "driftless_sites",
             help: "Sites by how long ago they were heard, as far as this node knows.",
@@ -93,6 +124,15 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     ])
 }
 
+/// Counts the sites by their drift now.
+pub(crate) async fn drift_counts(api: &Api) -> Result<BTreeMap<&'static str, usize>, StatusError> {
+    Ok(count(api).await?.by_drift())
+}
+
+async fn count(api: &Api) -> Result<Counts, StatusError> {
+    if api.local().site.is_some() { of_own_site(api).await } else { of_fleet(api).await }
+}
+
 async fn counts(api: &Api) -> Result<Counts, StatusError> {
     let last = || api.0.counters.last_counts.0.lock().unwrap_or_else(PoisonError::into_inner);
     let is_edge = api.local().site.is_some();
@@ -103,7 +143,7 @@ async fn counts(api: &Api) -> Result<Counts, StatusError> {
     if let Some(last) = last().as_ref().filter(|last| is_current(last)) {
         return Ok(last.counts.clone());
     }
-    let counts = if is_edge { of_own_site(api).await? } else { of_fleet(api).await? };
+    let counts = count(api).await?;
     let rests_until = Instant::now() + (began.elapsed() * REST).min(REST_MAX);
     *last() = Some(Counted { counts: counts.clone(), rests_until, position });
     Ok(counts)
@@ -138,7 +178,19 @@ async fn of_own_site(api: &Api) -> Result<Counts, StatusError> {
 }
 
 impl Counts {
+    fn by_drift(&self) -> BTreeMap<&'static str, usize> {
+        ["True", "False", "Unknown"]
+            .map(drift::state)
+            .map(|state| (state, self.drift.get(state).copied().unwrap_or(0)))
+            .into()
+    }
+
     fn add(&mut self, api: &Api, site: &Resolved) {
+        let name = &site.facts.document;
+        let is_heard = api.backend().presence(name.namespace(), name.name()).phase(api.now_ms()) == "Fresh";
+        let compliant = site.compliant(is_heard).unwrap_or_default();
+        *self.drift.entry(drift::state(compliant["status"].as_str().unwrap_or_default())).or_default() += 1;
+        self.unhealthy += usize::from(site.healthy().is_some_and(|healthy| healthy["status"] == "False"));
         self.ambiguous += usize::from(!site.outcome.ambiguous.is_empty());
         self.denied += usize::from(!site.outcome.denied.is_empty());
         if let Some(reason) = why_not_applied(api, site) {

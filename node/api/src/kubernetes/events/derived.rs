@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use driftless_core::document::{Conflict, DocumentState, Stamp, Stamped, view};
+use driftless_core::document::{Conflict, DocumentState, Stamp, Stamped, is_of_nodes, view};
 use driftless_core::name::Document;
 use driftless_core::resolve::path::Path;
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use crate::GROUP_VERSION;
+use crate::fleet::resolved_site::Resolved;
 use crate::kubernetes::resource_version::LAST_APPLIED;
 
 /// Maximum number of changes that one resource shows. The newest ones count.
@@ -36,7 +37,7 @@ pub(super) fn of_document(document: &Document, state: &DocumentState, source: &S
     for stamp in state.first().into_iter().chain(state.last()) {
         changes.entry(stamp).or_default();
     }
-    for (path, values) in state.registers().filter(|(path, _)| *path != LAST_APPLIED) {
+    for (path, values) in state.registers().filter(|(path, _)| *path != LAST_APPLIED && !is_of_nodes(path)) {
         if let Some(winner) = values.first() {
             changes.entry(winner.stamp).or_default().push(path);
         }
@@ -48,16 +49,29 @@ pub(super) fn of_document(document: &Document, state: &DocumentState, source: &S
     changes.chain(conflicts.filter_map(|conflict| subject.conflict(state, conflict))).collect()
 }
 
-/// Returns the event of a site that does not run what it should.
-pub(super) fn of_failure(
-    site: &Document,
-    resource: &Value,
-    why: &str,
-    now_ms: u64,
-    source: &Source,
-) -> Value {
-    let subject = Subject { document: site, uid: resource["metadata"]["uid"].clone(), source };
-    subject.event("failed", "Warning", "Failed", why, now_ms)
+/// Returns the events of a site that does not run what it should, fails its check, or has drift.
+pub(super) fn of_site(site: &Resolved, now_ms: u64, source: &Source) -> Vec<Value> {
+    let subject = Subject {
+        document: &site.facts.document,
+        uid: site.facts.resource["metadata"]["uid"].clone(),
+        source,
+    };
+    let message = |condition: &Value| condition["message"].as_str().unwrap_or_default().to_owned();
+    let compliant = site.compliant(true);
+    let found = [
+        ("Warning", "Failed", site.failure()),
+        (
+            "Warning",
+            "Unhealthy",
+            site.healthy().as_ref().filter(|found| found["status"] == "False").map(message),
+        ),
+        ("Warning", "Drifted", compliant.as_ref().filter(|found| found["status"] == "False").map(message)),
+        ("Normal", "Restored", compliant.as_ref().filter(|found| found["reason"] == "Restored").map(message)),
+    ];
+    let event = |(class, reason, why): (_, &str, Option<String>)| {
+        Some(subject.event(&reason.to_lowercase(), class, reason, &why?, now_ms))
+    };
+    found.into_iter().filter_map(event).collect()
 }
 
 /// The resource of an event.

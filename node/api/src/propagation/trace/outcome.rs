@@ -3,7 +3,9 @@
 use driftless_core::event::SCHEMA_VERSION;
 use driftless_core::name::Kind;
 use driftless_core::resolve::path::Path;
-use driftless_core::resolve::{Denied, ExplainError, Inputs, Layer, WhyNot, explain, resolve, why_not};
+use driftless_core::resolve::{
+    Denied, ExplainError, Inputs, Layer, WhyNot, explain, moves, resolve, why_not,
+};
 use driftless_fleet::inputs::NamespaceInputs;
 use driftless_format::time::parse_rfc3339;
 use serde_json::Value;
@@ -29,6 +31,7 @@ pub(crate) fn outcome(subject: &Subject, desired: &NamespaceInputs, site: &Resol
     }
     let inputs = desired.inputs(&site.facts);
     let why = not_applying(subject, site, &inputs)
+        .or_else(|| not_admitted(subject, desired, site, &inputs))
         .or_else(|| unresolved(site))
         .or_else(|| masked(subject, &inputs))
         .or_else(|| frozen(site, now_ms));
@@ -98,6 +101,31 @@ fn not_applying(subject: &Subject, site: &Resolved, inputs: &Inputs<'_>) -> Opti
         }
         _ => None,
     }
+}
+
+/// Returns the rollout that has not brought a change to the site.
+fn not_admitted(
+    subject: &Subject,
+    desired: &NamespaceInputs,
+    site: &Resolved,
+    inputs: &Inputs<'_>,
+) -> Option<Why> {
+    let (document, Fate::Stands(paths)) = (subject.document(), &subject.fate) else { return None };
+    let newest = desired.moves(document)?.counting().next()?;
+    let run = desired.content_at(document, &newest.slot, &site.facts).filter(|run| *run != newest.to)?;
+    let written = subject.resource.as_deref()?;
+    let profile = inputs
+        .profiles
+        .iter()
+        .find(|profile| document.kind() == Kind::Profile && profile.name == document.name());
+    let is_undone = newest.state == moves::State::Undo;
+    let is_missing = |path: &str| match path.strip_prefix("/spec") {
+        Some(within) => profile.is_some_and(|profile| profile.spec.pointer(within) != written.pointer(path)),
+        None => path.starts_with("/status/moves/") && !is_undone,
+    };
+    let what = if is_undone { "was undone" } else { "has not admitted the site" };
+    let message = format!("rollout {} {what}; the site stays at {run}", newest.rollout);
+    paths.iter().any(|(path, _)| is_missing(path)).then(|| Why::new("NotAdmitted", message))
 }
 
 /// Returns why resolution denies all writes of an override, if it does.

@@ -5,15 +5,20 @@ use std::time::Duration;
 
 use driftless_core::name::Scope;
 use driftless_core::resolve::Resolution;
-use driftless_fleet::desired::{Survey, survey};
+use driftless_fleet::desired::{Survey, survey_with_inputs};
+use driftless_fleet::drift::Modes;
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::Relevant;
 use driftless_fleet::override_expiry::Expiries;
+use driftless_fleet::rollout::Admission;
+use driftless_fleet::site_reports::OUTSIDE_WINDOW;
+use driftless_fleet::window::Windows;
 use driftless_format::time::parse_rfc3339;
 use driftless_identity::principal::Place;
 use serde_json::Value;
 
 use super::active::Config;
+use super::target::Refusal;
 use crate::edge::status::Condition;
 
 /// Maximum wait for the end of a hold or an override, because clocks may be changed.
@@ -26,6 +31,9 @@ pub(in crate::edge) struct Wanted {
     hold: Option<Hold>,
     /// Ends of the overrides that select the site.
     expiries: Expiries,
+    windows: Option<Result<Windows, String>>,
+    pub(super) admission: Admission,
+    pub(super) modes: Modes,
 }
 
 #[derive(Debug, Default)]
@@ -56,13 +64,14 @@ pub(in crate::edge) fn look(
     place: &Place,
     relevant: &mut Relevant,
 ) -> (Wanted, Option<BTreeSet<Scope>>) {
-    let Survey { site, interest } = match survey(held, &place.namespace, &place.site, relevant) {
-        Ok(survey) => survey,
-        Err(error) => {
-            let outcome = Outcome::Failed("StoreFailed", error.to_string());
-            return (Wanted { outcome, ..Wanted::default() }, None);
-        }
-    };
+    let (Survey { site, interest }, inputs) =
+        match survey_with_inputs(held, &place.namespace, &place.site, relevant) {
+            Ok(survey) => survey,
+            Err(error) => {
+                let outcome = Outcome::Failed("StoreFailed", error.to_string());
+                return (Wanted { outcome, ..Wanted::default() }, None);
+            }
+        };
     let expiries = match Expiries::of_site(held, place, relevant.documents()) {
         Ok(expiries) => expiries,
         Err(error) => {
@@ -70,9 +79,17 @@ pub(in crate::edge) fn look(
             return (Wanted { outcome, ..Wanted::default() }, None);
         }
     };
-    let Some((facts, resolution)) = site else { return (Wanted::default(), Some(interest)) };
+    let Some(((facts, resolution), inputs)) = site.zip(inputs) else {
+        return (Wanted::default(), Some(interest));
+    };
     let spec = &facts.resource["spec"];
+    let profiles = inputs.profiles(resolution.profiles.iter().rev().map(|profile| &*profile.name));
+    let deciding: Vec<&Value> =
+        [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
     let wanted = Wanted {
+        windows: Windows::of(&deciding),
+        admission: Admission::of(&inputs, &facts, &resolution),
+        modes: Modes::of(&profiles),
         outcome: judge(place, &resolution, spec["allowEmpty"] == true),
         hold: read_hold(&spec["hold"]),
         expiries,
@@ -108,9 +125,24 @@ impl Wanted {
         }
     }
 
-    /// Returns the desired configuration, unless a hold freezes the active one.
-    pub(in crate::edge) fn to_apply(&self, now_ms: u64) -> Option<&Config> {
-        self.desired().filter(|_| self.held(now_ms).is_none())
+    /// Returns why the desired configuration has to wait: a hold, or a closed maintenance window.
+    ///
+    /// A first configuration and the undo of a rollout wait for no window.
+    pub(super) fn delay(&self, active: Option<&Config>, now_ms: u64) -> Option<Refusal> {
+        if self.held(now_ms).is_some() {
+            return Some(Refusal("Held", "a hold freezes the configuration".to_owned()));
+        }
+        let (active, desired) = active.zip(self.desired())?;
+        if active.hash() == desired.hash() || self.admission.undoes(active.value(), desired.value()) {
+            return None;
+        }
+        match self.windows.as_ref()? {
+            Ok(windows) if windows.is_open(now_ms) => None,
+            Ok(windows) => {
+                Some(Refusal(OUTSIDE_WINDOW, format!("the change waits for the window {}", windows.text())))
+            }
+            Err(why) => Some(Refusal("InvalidWindow", why.clone())),
+        }
     }
 
     /// Returns the ends of overrides that no hub has recorded as passed, by name.
@@ -144,14 +176,15 @@ impl Wanted {
     ///
     /// `failure` is the reason and message of the last attempt. `active` is the active configuration, and
     /// whether the application still has it.
-    pub(in crate::edge) fn conditions(
+    pub(super) fn conditions(
         &self,
         active: Option<(&Config, bool)>,
         failure: Option<(&'static str, &str)>,
+        delay: Option<&Refusal>,
         now_ms: u64,
     ) -> Vec<Condition> {
         let hold = self.held(now_ms);
-        let mut conditions = vec![self.applied(active, failure, hold)];
+        let mut conditions = vec![self.applied(active, failure, delay)];
         match &self.outcome {
             Outcome::NoProfile(message) => {
                 conditions.push(Condition::new("NoProfile", "True", "NothingMatched", message.as_str()));
@@ -169,7 +202,7 @@ impl Wanted {
         &self,
         active: Option<(&Config, bool)>,
         failure: Option<(&'static str, &str)>,
-        hold: Option<&Hold>,
+        delay: Option<&Refusal>,
     ) -> Condition {
         let applied = |status, reason, message: &str| Condition::new("Applied", status, reason, message);
         let keeps =
@@ -185,10 +218,10 @@ impl Wanted {
                     applied("False", "Pending", "the application takes up its configuration again")
                 }
             }
-            (Outcome::Desired(_), _) if hold.is_some() => {
-                applied("False", "Held", &format!("a hold freezes the configuration; {keeps}"))
-            }
-            (Outcome::Desired(_), _) => applied("False", "Pending", keeps),
+            (Outcome::Desired(_), _) => match delay {
+                Some(Refusal(reason, why)) => applied("False", reason, &format!("{why}; {keeps}")),
+                None => applied("False", "Pending", keeps),
+            },
             (Outcome::NoSite, _) => {
                 applied("Unknown", "NoSite", &format!("the node does not hold its site yet; {keeps}"))
             }

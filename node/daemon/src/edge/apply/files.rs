@@ -9,13 +9,14 @@
 //! that it read (`configHash`, `DRIFTLESS_CONFIG_HASH`). They differ only during a change. After a crash
 //! during a change, they differ until the node starts again.
 //!
-//! The edge notices missing, damaged or edited files, and writes them again: see `folder`.
+//! The edge notices missing, damaged or edited files, and reports them as drift: see `folder`.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use driftless_format::config::{plain, to_env, to_json};
+use driftless_fleet::drift::Difference;
+use driftless_format::config::{plain, read_back, read_env_back, to_env, to_json};
 use driftless_format::yaml::to_yaml;
 use serde_json::Value;
 
@@ -67,6 +68,29 @@ pub(in crate::edge) fn replace(
         step().and_then(|()| fs::rename(beside(dir, name), &path)).map_err(|source| failed(&path, source))?;
     }
     sync_directory(dir)
+}
+
+/// Returns how a changed file differs from a configuration, or `None` if it is gone or has another one.
+///
+/// A file that the `--on-change` command rewrote may hold secrets. It differs only as a whole.
+pub(super) fn differences(
+    dir: &Path,
+    name: &'static str,
+    config: &Value,
+    is_as_rendered: bool,
+) -> Option<Vec<Difference>> {
+    let bytes = fs::read(dir.join(name)).ok().filter(|bytes| !bytes.is_empty())?;
+    let read = match name {
+        _ if !is_as_rendered => None,
+        HASH_FILE => return None,
+        "config.env" => str::from_utf8(&bytes).ok().and_then(|lines| read_env_back(&plain(config), lines)),
+        _ => read_back(&bytes),
+    };
+    if read.as_ref().is_some_and(|read| read["configHash"] != config["configHash"]) {
+        return None;
+    }
+    let found = read.map(|read| Difference::between(name, config, &read)).filter(|found| !found.is_empty());
+    Some(found.unwrap_or_else(|| vec![Difference::whole(name)]))
 }
 
 /// Returns the hash of the configuration in a directory; `None` unless all files exist.

@@ -39,6 +39,10 @@ pub(in crate::edge) struct Folder {
     step: Step,
     /// Digests of the correct files; `None` while they are not known.
     right: Option<Digests>,
+    /// Digests of the files as the edge last wrote them.
+    written: Digests,
+    /// Which files the `--on-change` command changed after that.
+    is_rewritten: [bool; FILES.len()],
     /// Metadata of the files when they were last read and correct.
     seen: Option<Seen>,
 }
@@ -53,7 +57,14 @@ struct Seen {
 
 impl Folder {
     pub(in crate::edge) fn new(dir: PathBuf, step: Step) -> Self {
-        Self { dir, step, right: None, seen: None }
+        Self {
+            dir,
+            step,
+            right: None,
+            written: Digests::default(),
+            is_rewritten: Default::default(),
+            seen: None,
+        }
     }
 
     pub(in crate::edge) fn dir(&self) -> &Path {
@@ -63,6 +74,8 @@ impl Folder {
     /// Writes the files of a configuration. They are durable when this returns.
     pub(in crate::edge) fn write(&mut self, config: &Value) -> Result<(), RenderError> {
         self.expect(config);
+        self.written = self.right.unwrap_or_default();
+        self.is_rewritten = Default::default();
         files::replace(&self.dir, &files::contents(config), self.step)
     }
 
@@ -73,10 +86,22 @@ impl Folder {
         self.seen = None;
     }
 
-    /// Accepts the files as they are, because the `--on-change` command may have changed them.
+    /// Accepts what the `--on-change` command changed in the files.
     pub(in crate::edge) fn accept(&mut self) {
         self.seen = None;
-        self.right = Some(self.digests());
+        for (file, digest) in self.digests().into_iter().enumerate() {
+            if digest != self.written[file] {
+                self.right.get_or_insert_default()[file] = digest;
+                self.is_rewritten[file] = true;
+            }
+        }
+    }
+
+    /// Returns the files that are not correct, and for each whether the `--on-change` command left it alone.
+    pub(in crate::edge) fn wrong(&self) -> Vec<(&'static str, bool)> {
+        let right = self.right.unwrap_or_default();
+        let wrong = self.digests().into_iter().enumerate().filter(|(file, digest)| *digest != right[*file]);
+        wrong.map(|(file, _)| (FILES[file], !self.is_rewritten[file])).collect()
     }
 
     /// Returns whether the metadata is unchanged since the files were last correct. Does not read the files.

@@ -84,8 +84,7 @@ impl Hook {
         config_hash: &str,
     ) -> Result<(), HookError> {
         let stdin = turn.map(Turn::stdin).transpose().map_err(CommandError::Io)?;
-        let mut environment = vec![("DRIFTLESS_CONFIG_HASH", OsStr::new(config_hash))];
-        environment.extend(dir.map(|dir| ("DRIFTLESS_CONFIG_DIR", dir.as_os_str())));
+        let environment = environment(dir, config_hash);
         let command = &self.command;
         let timeout = self.timeout;
         let keep = Keep::End;
@@ -109,6 +108,12 @@ impl Hook {
         }
         outcome
     }
+}
+
+/// Returns the variables that tell a command of its configuration.
+pub(super) fn environment<'a>(dir: Option<&'a Path>, config_hash: &'a str) -> Vec<(&'static str, &'a OsStr)> {
+    let dir = dir.map(|dir| ("DRIFTLESS_CONFIG_DIR", dir.as_os_str()));
+    dir.into_iter().chain([("DRIFTLESS_CONFIG_HASH", OsStr::new(config_hash))]).collect()
 }
 
 /// Returns the report of a run for the site's status.

@@ -20,6 +20,7 @@ use driftless_identity::caller::Local;
 use serde_json::json;
 
 use super::files::{FILES, contents};
+use super::folder::Folder;
 use super::*;
 
 /// Gives the application the content of `config.env`, using only shell built-ins.
@@ -200,7 +201,7 @@ impl Site {
         let place = Place { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() };
         let command = self.model.has_command.then(|| Hook::new(COMMAND));
         let (mut applier, _) = Applier::new(place, None, command, watch::channel(None).1);
-        applier.folder = Some(Folder::new(self.dir.path().join("files"), step));
+        applier.host.folder = Some(Folder::new(self.dir.path().join("files"), step));
         applier.retry_first = Duration::ZERO;
         applier.wait_for_earlier_runs(self.dir.path());
         let backend = Arc::new(Mortal(Arc::clone(&self.bench)));

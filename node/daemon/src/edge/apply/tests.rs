@@ -1,6 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+mod drifting;
 mod encodings;
+mod windows;
 
 use std::fs;
 use std::path::Path;
@@ -23,6 +25,7 @@ struct Store {
     bench: Arc<Bench>,
     dir: tempfile::TempDir,
     hook: Option<String>,
+    check: Option<Check>,
     /// First pause after a failure.
     retry: Duration,
 }
@@ -48,6 +51,7 @@ impl Store {
             bench: Arc::new(Bench::edge("acme", "store-17")),
             dir: tempfile::tempdir().unwrap(),
             hook: None,
+            check: None,
             retry: Duration::from_millis(10),
         };
         store.put(Kind::Site, "store-17", json!({"metadata": {"labels": {"class": "store"}}})).await;
@@ -75,11 +79,20 @@ impl Store {
         let hook = self.hook.clone().map(Hook::new);
         let (mut applier, active) = Applier::new(place, Some(self.files()), hook, conditions);
         applier.retry_first = self.retry;
-        applier.files_every = Duration::from_millis(10);
+        applier.host.files_every = Duration::from_millis(10);
         let ending = applier.ending();
         let (sender, interest) = watch::channel(BTreeSet::new());
         let task = tokio::spawn(applier.run(self.bench.clone(), sender));
         Running { task, active, interest, inventory, ending }
+    }
+
+    /// Starts an edge whose rounds the test runs.
+    async fn by_hand(&self, files: Option<PathBuf>) -> Run {
+        let place = Place { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() };
+        let (mut applier, _) =
+            Applier::new(place, files, self.hook.clone().map(Hook::new), watch::channel(None).1);
+        applier.check_with(self.check.clone());
+        Run::begin(applier, self.bench.clone(), watch::channel(BTreeSet::new()).0).await.unwrap()
     }
 
     fn files(&self) -> PathBuf {

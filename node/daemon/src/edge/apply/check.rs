@@ -1,0 +1,140 @@
+//! The operator's `--check` command, which tells whether the application works and what it runs.
+//!
+//! Exit code 0 means healthy. The command may print `values` and `apps` as JSON or YAML, in the form of
+//! `config.json`. The edge compares the paths that both the output and the configuration have.
+
+use std::path::Path;
+use std::time::Duration;
+
+use driftless_fleet::drift::Difference;
+use driftless_format::config::read_back;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::active::Config;
+use super::hook::environment;
+use super::target::{Health, Observation, Refusal};
+use crate::edge::command::{self, Keep, Order};
+
+/// The source of differences that the command shows.
+pub(super) const SOURCE: &str = "check";
+/// Most bytes that the command may print.
+const OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// Pause between two runs while the application starts.
+const STARTING_EVERY: Duration = Duration::from_secs(1);
+
+/// A command that checks the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Check {
+    /// The command, for `sh -c`.
+    pub command: String,
+    /// Pause between two runs; 30 seconds by default.
+    pub every: Duration,
+    /// Time limit of a run; 10 seconds by default.
+    pub timeout: Duration,
+    /// Time that the application gets to pass the check after a change; 30 seconds by default.
+    pub grace: Duration,
+}
+
+impl Check {
+    /// Makes a check with the default times.
+    pub fn new(command: impl Into<String>) -> Self {
+        let [every, timeout, grace] = [30, 10, 30].map(Duration::from_secs);
+        Self { command: command.into(), every, timeout, grace }
+    }
+}
+
+/// A check with its schedule and its last result.
+#[derive(Debug)]
+pub(super) struct Checking {
+    check: Check,
+    /// Time of the next run.
+    pub(super) due: Instant,
+    grace_until: Instant,
+    last: Observation,
+}
+
+impl Checking {
+    pub(super) fn new(check: Check) -> Self {
+        let due = Instant::now();
+        Self { due, grace_until: due + check.grace, check, last: Observation::default() }
+    }
+
+    /// Forgets the last result, because the application got a configuration.
+    pub(super) fn start_over(&mut self) {
+        *self = Self::new(self.check.clone());
+    }
+
+    /// Runs the command if it is due, and returns the last result.
+    pub(super) async fn observe(&mut self, dir: Option<&Path>, active: &Config) -> Observation {
+        if Instant::now() < self.due {
+            return self.last.clone();
+        }
+        let mut found = self.run(dir, active).await;
+        let now = Instant::now();
+        if now < self.grace_until && (found.health != Health::Healthy || !found.differences.is_empty()) {
+            let unknown = Some(Refusal("Starting", "the application takes up its configuration".to_owned()));
+            found = Observation { health: Health::Starting, unknown, ..Observation::default() };
+            self.due = now + self.check.every.min(STARTING_EVERY);
+        } else {
+            self.grace_until = now;
+            self.due = now + self.check.every;
+        }
+        self.last = found.clone();
+        found
+    }
+
+    async fn run(&self, dir: Option<&Path>, active: &Config) -> Observation {
+        let order = Order {
+            command: &self.check.command,
+            environment: &environment(dir, active.hash()),
+            stdin: None,
+            timeout: self.check.timeout,
+            keep: Keep::All(OUTPUT_BYTES_MAX),
+        };
+        let (why, stderr) = match command::run(order).await {
+            Ok(finished) if finished.status.success() => {
+                return passed(&finished.stdout, active.value(), dir.is_some());
+            }
+            Ok(finished) => (format!("the --check command ended with {}", finished.status), finished.stderr),
+            Err(error) => (format!("--check: {error}"), String::new()),
+        };
+        let health = Health::Unhealthy(why.clone());
+        if self.last.health != health {
+            tracing::warn!(why, stderr, "the application does not pass its check");
+        }
+        Observation { health, unknown: Some(Refusal("CheckFailed", why)), ..Observation::default() }
+    }
+}
+
+/// Reads the output of a check that passed.
+fn passed(output: &[u8], active: &Value, has_files: bool) -> Observation {
+    let mut found = Observation { health: Health::Healthy, ..Observation::default() };
+    if output.trim_ascii().is_empty() && has_files {
+        return found;
+    }
+    match read_back(output).filter(|printed| printed["values"].is_object() || printed["apps"].is_object()) {
+        Some(printed) => {
+            let mut observed = active.clone();
+            lay_over(&mut observed, &printed);
+            found.differences = Difference::between(SOURCE, active, &observed);
+        }
+        None => {
+            let why = "the --check command prints neither `values` nor `apps` as JSON or YAML";
+            found.unknown = Some(Refusal("CheckUnreadable", why.to_owned()));
+        }
+    }
+    found
+}
+
+/// Replaces the values that the output has too.
+fn lay_over(config: &mut Value, printed: &Value) {
+    match (config, printed) {
+        (Value::Object(config), Value::Object(printed)) => {
+            let both = config.iter_mut().filter_map(|(key, value)| Some((value, printed.get(key)?)));
+            both.for_each(|(value, printed)| lay_over(value, printed));
+        }
+        (config, printed) => *config = printed.clone(),
+    }
+}

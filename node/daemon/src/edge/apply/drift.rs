@@ -1,0 +1,265 @@
+//! The drift of one node: what differs, since when, what became of it, and whether the edge restores it.
+//!
+//! The node writes its `DriftReport` from the first difference on. The condition `Compliant` in the site's status
+//! always has the verdict, so a site without drift costs no further document.
+
+use std::time::Duration;
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::store::StoreError;
+use driftless_fleet::drift::{Difference, Mode, Modes};
+use driftless_fleet::held::Held;
+use driftless_fleet::site_reports::COMPLIANT;
+use driftless_format::time::rfc3339;
+use driftless_identity::principal::Place;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::active::Config;
+use super::target::{Observation, Refusal};
+use crate::edge::status::Condition;
+
+/// Most present differences in a report. With the limits below, they fit into one value.
+const ITEMS_MAX: usize = 32;
+/// Most past differences in a report.
+const PAST_MAX: usize = 16;
+/// Most bytes of the path and the values of one difference. The report leaves larger values out.
+const ITEM_BYTES_MAX: usize = 700;
+/// Most characters of the path of such a difference.
+const PATH_CHARS_MAX: usize = 80;
+/// The edge stops restoring after so many restorations within [`FIGHT`].
+const RESTORATIONS_MAX: usize = 5;
+const FIGHT: Duration = Duration::from_secs(3_600);
+/// Interval at which a report renews the time of unchanged differences.
+const RENEW_MS: u64 = 10 * 60_000;
+
+/// What a node knows about its drift.
+#[derive(Debug, Default)]
+pub(super) struct Drift {
+    report: Report,
+    /// The report as the replica has it.
+    written: Report,
+    renewed_ms: u64,
+    unknown: Option<Refusal>,
+    /// Differences that the edge leaves in place when it restores others.
+    pub(super) kept: Vec<Difference>,
+    has_enforced: bool,
+    restorations: Vec<Instant>,
+    is_restoring: bool,
+    has_given_up: bool,
+    /// Hash of the configuration at the last observation.
+    hash: String,
+}
+
+/// The spec of a `DriftReport`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Report {
+    state: String,
+    items: Vec<Item>,
+    total: usize,
+    restored: u64,
+    past: Vec<Item>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Item {
+    source: String,
+    path: String,
+    mode: Mode,
+    first_seen: String,
+    last_seen: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    outcome: String,
+    /// `desired` and `observed`, where they exist. Null is a value.
+    #[serde(flatten)]
+    values: serde_json::Map<String, Value>,
+}
+
+impl Drift {
+    /// Continues the report of the node's last run.
+    pub(super) fn load(held: &Held, place: &Place) -> Result<Self, StoreError> {
+        let stored = held.get(&document(place))?;
+        let report =
+            stored.and_then(|view| Report::deserialize(&view.resource["spec"]).ok()).unwrap_or_default();
+        Ok(Self { written: report.clone(), report, ..Self::default() })
+    }
+
+    /// Takes an observation of the active configuration.
+    pub(super) fn note(&mut self, found: Observation, modes: &Modes, active: Option<&Config>, now_ms: u64) {
+        let hash = active.map_or("", Config::hash);
+        if self.hash != hash {
+            self.hash = hash.to_owned();
+            self.restorations.clear();
+            self.has_given_up = false;
+        }
+        let lost = found.lost.iter().map(|source| (Difference::whole(source), Mode::Enforce));
+        let judged = found.differences.into_iter().map(|difference| match modes.at(&difference.keys) {
+            Mode::Enforce if found.may_be_own => (Difference::whole(difference.source), Mode::Enforce),
+            mode => (difference, mode),
+        });
+        let mut all: Vec<(Difference, Mode)> = lost.chain(judged).collect();
+        self.kept =
+            all.iter().filter(|(_, mode)| *mode != Mode::Enforce).map(|(kept, _)| kept.clone()).collect();
+        self.has_enforced = self.kept.len() < all.len();
+        self.has_given_up &= self.has_enforced || found.unknown.is_some();
+        all.retain(|(_, mode)| *mode != Mode::Ignore);
+        // Several files with one edited value are one difference.
+        all.sort_by(|(a, _), (b, _)| a.keys.cmp(&b.keys));
+        all.dedup_by(|(a, _), (b, _)| {
+            (&a.keys, &a.observed) == (&b.keys, &b.observed) && (!a.keys.is_empty() || a.source == b.source)
+        });
+        self.unknown = found.unknown;
+        self.report.state = match (all.is_empty(), &self.unknown) {
+            (false, _) => "NonCompliant",
+            (true, Some(_)) => "Unknown",
+            (true, None) => "Compliant",
+        }
+        .to_owned();
+        // Only a whole observation shows that differences have ended.
+        if self.report.state != "Unknown" {
+            self.list(&all, active.map_or(&Value::Null, |active| active.value()), now_ms);
+        }
+    }
+
+    /// Returns whether the edge restores the configuration now, and counts that.
+    pub(super) fn restores(&mut self) -> bool {
+        self.restorations.retain(|at| at.elapsed() < FIGHT);
+        self.has_given_up |= self.has_enforced && self.restorations.len() >= RESTORATIONS_MAX;
+        if !self.has_enforced || self.has_given_up {
+            return false;
+        }
+        self.restorations.push(Instant::now());
+        self.is_restoring = true;
+        self.report.restored += 1;
+        true
+    }
+
+    /// Returns the verdict for the site's status.
+    pub(super) fn condition(&self) -> Condition {
+        let report = &self.report;
+        let place = |item: &Item| format!("{} {}", item.source, item.path).trim_end().to_owned();
+        if let Some(first) = report.items.first().filter(|_| report.state == "NonCompliant") {
+            let differs = format!("differences: {}, first at {}", report.total, place(first));
+            if self.has_given_up {
+                let message =
+                    format!("{differs}; the edge stopped after {RESTORATIONS_MAX} restorations in an hour");
+                return Condition::new(COMPLIANT, "False", "Fighting", message);
+            }
+            return Condition::new(COMPLIANT, "False", "Drifted", differs);
+        }
+        match (&self.unknown, report.past.last().filter(|last| last.outcome == "Restored")) {
+            (Some(Refusal(reason, message)), _) => Condition::new(COMPLIANT, "Unknown", *reason, message),
+            (None, Some(last)) => {
+                let message = format!(
+                    "restorations: {}, last of {} at {}",
+                    report.restored,
+                    place(last),
+                    last.last_seen
+                );
+                Condition::new(COMPLIANT, "True", "Restored", message)
+            }
+            (None, None) => Condition::new(COMPLIANT, "True", "Compliant", ""),
+        }
+    }
+
+    /// Returns the spec of the report, if the replica lacks it.
+    pub(super) fn news(&self) -> Option<Value> {
+        let report = &self.report;
+        if *report == self.written || (report.items.is_empty() && report.past.is_empty()) {
+            return None;
+        }
+        let mut spec = json!(report);
+        let shown = if report.items.is_empty() { &report.past } else { &report.items };
+        spec["truncated"] = json!(report.total > report.items.len());
+        spec["firstObserved"] = json!(shown.iter().map(|item| &item.first_seen).min());
+        spec["lastObserved"] = json!(shown.iter().map(|item| &item.last_seen).max());
+        Some(spec)
+    }
+
+    /// Notes that the replica has the report.
+    pub(super) fn is_written(&mut self) {
+        self.written = self.report.clone();
+    }
+
+    /// Lists the present differences, and moves the others to the past.
+    fn list(&mut self, all: &[(Difference, Mode)], active: &Value, now_ms: u64) {
+        let now = rfc3339(now_ms);
+        let renews = now_ms.abs_diff(self.renewed_ms) >= RENEW_MS;
+        if renews {
+            self.renewed_ms = now_ms;
+        }
+        let mut before = std::mem::take(&mut self.report.items);
+        for (difference, mode) in all.iter().take(ITEMS_MAX) {
+            let mut item = Item::of(difference, *mode, &now);
+            let is_same = |known: &Item| {
+                known.path == item.path && (!item.path.is_empty() || known.source == item.source)
+            };
+            if let Some(known) = before.iter().position(is_same).map(|at| before.remove(at)) {
+                item.first_seen = known.first_seen;
+                if known.values == item.values && !renews {
+                    item.last_seen = known.last_seen;
+                }
+            }
+            self.report.items.push(item);
+        }
+        let is_restoring = std::mem::take(&mut self.is_restoring);
+        // A difference that only lost its place in the list has not ended.
+        for ended in before.into_iter().filter(|_| all.len() <= ITEMS_MAX) {
+            let outcome = match ended.mode {
+                _ if ended.is_part_of(active) => "Accepted",
+                Mode::Enforce if is_restoring => "Restored",
+                _ => "Gone",
+            };
+            self.report.past.push(Item { outcome: outcome.to_owned(), ..ended });
+        }
+        self.report.past.drain(..self.report.past.len().saturating_sub(PAST_MAX));
+        self.report.total = all.len();
+    }
+}
+
+impl Item {
+    fn of(difference: &Difference, mode: Mode, now: &str) -> Self {
+        let values = [("desired", &difference.desired), ("observed", &difference.observed)].into_iter();
+        let mut item = Self {
+            source: difference.source.to_owned(),
+            path: difference.path(),
+            mode,
+            first_seen: now.to_owned(),
+            last_seen: now.to_owned(),
+            outcome: String::new(),
+            values: values.filter_map(|(key, value)| Some((key.to_owned(), value.clone()?))).collect(),
+        };
+        let said = json!([item.path, item.values]);
+        let is_valid =
+            || driftless_core::schema::validate("DriftReport", &json!({"spec": {"items": [said]}})).is_ok();
+        if said.to_string().len() > ITEM_BYTES_MAX || !is_valid() {
+            item.path = item.path.chars().take(PATH_CHARS_MAX).collect();
+            item.values = [("truncated".to_owned(), json!(true))].into_iter().collect();
+        }
+        item
+    }
+
+    /// Returns whether a configuration has the observed value.
+    fn is_part_of(&self, config: &Value) -> bool {
+        let Ok(path) = driftless_core::resolve::path::Path::parse(&self.path) else { return false };
+        !self.values.contains_key("truncated")
+            && config["values"].pointer(&path.to_pointer()) == self.values.get("observed")
+    }
+}
+
+/// Writes the node's report.
+pub(super) fn write(held: &mut Held, place: &Place, spec: Value, now_ms: u64) -> Result<(), WriteError> {
+    let document = document(place);
+    let mut resource = held.get(&document)?.map_or_else(|| json!({}), |view| Value::clone(&view.resource));
+    resource["spec"] = spec;
+    held.write(Write::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
+}
+
+fn document(place: &Place) -> Document {
+    let name = format!("{}.{}", place.site, place.node);
+    Document::new(Kind::DriftReport, &place.namespace, &name).expect("a node's Member has this name too")
+}
