@@ -7,5 +7,6 @@ mod kubectl;
 mod policy;
 mod provenance;
 mod reach;
+mod rollouts;
 mod trace;
 mod verbs;

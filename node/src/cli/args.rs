@@ -6,7 +6,9 @@ use clap::{Parser, Subcommand};
 
 use super::commands::access::{auth, authority, kubeconfig, rekey, revoke, roles, token};
 use super::commands::daemon::{edge, hub};
-use super::commands::fleet::{overrides, render, resolve, site, status, trace, verify, wait, why};
+use super::commands::fleet::{
+    drift, overrides, render, resolve, rollout, site, status, trace, verify, wait, why,
+};
 use super::commands::history::{audit, blame, changes, conflicts, revert};
 use super::commands::operations::{
     bundle, compact, completion, fsck, import, migrate_store, peers, snapshot, version,
@@ -69,6 +71,10 @@ pub enum Command {
     Override(overrides::Overrides),
     #[command(subcommand)]
     Conflicts(conflicts::Conflicts),
+    #[command(subcommand)]
+    Rollout(rollout::Rollouts),
+    #[command(subcommand)]
+    Drift(drift::Drift),
     Status(status::Status),
     Peers(peers::Peers),
     Trace(trace::Trace),

@@ -74,6 +74,8 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Revert(command) => done(command.run(&session()?).await),
         Command::Conflicts(command) => done(command.run(&session()?).await),
         Command::Override(command) => done(command.run(&session()?).await),
+        Command::Rollout(command) => done(command.run(&session()?).await),
+        Command::Drift(command) => done(command.run(&session()?).await),
         Command::Status(command) => done(command.run(&session()?).await),
         Command::Peers(command) => done(command.run(&session()?).await),
         Command::Trace(command) => done(command.run(&session()?).await),

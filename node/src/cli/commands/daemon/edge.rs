@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use driftless_core::store::StoreEngine;
-use driftless_daemon::{EdgeOptions, run_edge};
+use driftless_daemon::edge::Check;
+use driftless_daemon::{EdgeOptions, run_checked_edge};
 use serde::Deserialize;
 
 use super::settings::{self, Daemon};
@@ -52,8 +53,8 @@ pub struct Edge {
     pub listen: Option<SocketAddr>,
     /// Keep the configuration in this directory
     ///
-    /// The files are config.json, config.yaml, config.env and config.hash. The edge restores files that are edited or
-    /// deleted.
+    /// The files are config.json, config.yaml, config.env and config.hash. The edge reports edits as drift, and
+    /// restores the files unless a profile says otherwise.
     #[arg(long, value_name = "DIR", env = "DRIFTLESS_RENDER")]
     pub render: Option<PathBuf>,
     /// Run this command after the configuration changed
@@ -66,6 +67,21 @@ pub struct Edge {
     /// The time limit for the --on-change command [default: 60s]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_ON_CHANGE_TIMEOUT")]
     pub on_change_timeout: Option<String>,
+    /// Run this command to check the application; exit code 0 means healthy
+    ///
+    /// Rollouts go on only while it passes. It may print the values that really run, in the form of config.json. The
+    /// edge reports differences as drift.
+    #[arg(long, value_name = "CMD", env = "DRIFTLESS_CHECK")]
+    pub check: Option<String>,
+    /// The interval between runs of the --check command [default: 30s]
+    #[arg(long, value_name = "TIME", env = "DRIFTLESS_CHECK_EVERY")]
+    pub check_every: Option<String>,
+    /// The time limit for the --check command [default: 10s]
+    #[arg(long, value_name = "TIME", env = "DRIFTLESS_CHECK_TIMEOUT")]
+    pub check_timeout: Option<String>,
+    /// The time that the application gets to pass its check after a change [default: 30s]
+    #[arg(long, value_name = "TIME", env = "DRIFTLESS_CHECK_GRACE")]
+    pub check_grace: Option<String>,
     /// Run this command to list the site's machines: it prints Machines, or a Kubernetes NodeList
     #[arg(long, value_name = "CMD", env = "DRIFTLESS_INVENTORY_COMMAND")]
     pub inventory_command: Option<String>,
@@ -92,6 +108,10 @@ struct File {
     render: Option<PathBuf>,
     on_change: Option<String>,
     on_change_timeout: Option<String>,
+    check: Option<String>,
+    check_every: Option<String>,
+    check_timeout: Option<String>,
+    check_grace: Option<String>,
     inventory_command: Option<String>,
     inventory_every: Option<String>,
     rate_limit: Option<NonZeroU64>,
@@ -102,11 +122,11 @@ struct File {
 
 impl Edge {
     pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let options = self.options(global)?;
-        run_edge(options).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
+        let (options, check) = self.options(global)?;
+        run_checked_edge(options, check).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
     }
 
-    fn options(self, global: &Global) -> Result<EdgeOptions, Failure> {
+    fn options(self, global: &Global) -> Result<(EdgeOptions, Option<Check>), Failure> {
         let file: File = settings::read(self.daemon.config.as_deref())?;
         let dir = global.data_dir.clone().or(file.data_dir).unwrap_or_else(|| data_dir(global));
         let usual = EdgeOptions::new(settings::absolute(dir));
@@ -114,7 +134,19 @@ impl Edge {
         let every = self.inventory_every.or(file.inventory_every);
         let ping_every = self.daemon.ping_every.or(file.ping_every);
         let scrub_within = self.daemon.scrub_within.or(file.scrub_within);
-        Ok(EdgeOptions {
+        let mut check = self.check.or(file.check).map(Check::new);
+        if let Some(check) = &mut check {
+            check.every =
+                settings::duration("check-every", self.check_every.or(file.check_every), check.every)?;
+            check.timeout = settings::duration(
+                "check-timeout",
+                self.check_timeout.or(file.check_timeout),
+                check.timeout,
+            )?;
+            check.grace =
+                settings::duration("check-grace", self.check_grace.or(file.check_grace), check.grace)?;
+        }
+        let options = EdgeOptions {
             site: self.site.or(file.site),
             node: self.node.or(file.node),
             join: settings::join_token(self.join.or(file.join), &usual.data_dir)?,
@@ -133,7 +165,8 @@ impl Edge {
             store: self.daemon.store.or(file.store),
             exit_with_stdin: self.daemon.exit_with_stdin,
             data_dir: usual.data_dir,
-        })
+        };
+        Ok((options, check))
     }
 }
 
@@ -149,7 +182,7 @@ mod tests {
         let line = "driftless edge --data-dir /d --hub a:1,b:2 --hub c:3 --render out --inventory-every 5m --rate-limit 6250 --exit-with-stdin";
         let cli = Cli::try_parse_from(line.split(' ')).unwrap();
         let Command::Edge(edge) = cli.command else { panic!() };
-        let options = edge.options(&cli.global).unwrap();
+        let (options, _) = edge.options(&cli.global).unwrap();
         assert_eq!(options.hubs, ["a:1", "b:2", "c:3"]);
         assert!(options.render.unwrap().is_absolute());
         assert_eq!(options.inventory_every.as_secs(), 300);

@@ -49,6 +49,9 @@ pub struct Set {
     /// PATH=VALUE to set a value, PATH- to leave it to the profiles again
     #[arg(value_name = "CHANGE")]
     pub changes: Vec<String>,
+    /// Further values by path, which another command sets.
+    #[arg(skip)]
+    pub(super) values: Vec<(String, Value)>,
     /// Give a variable a value; may be repeated
     #[arg(long = "var", value_name = "NAME=VALUE")]
     pub vars: Vec<String>,
@@ -117,7 +120,7 @@ impl Overrides {
 }
 
 impl Set {
-    async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let resource = Resource::of_kind(Kind::Override);
         let name = parse_of_kind(&self.name, Kind::Override)?;
         let path = resource.path(Some(&session.namespace), Some(&name));
@@ -157,7 +160,7 @@ impl Set {
                 "spec": {},
             })
         });
-        if self.changes.is_empty() && self.vars.is_empty() && before.is_none() {
+        if self.changes.is_empty() && self.values.is_empty() && self.vars.is_empty() && before.is_none() {
             return Err(Failure::Usage("name a value to change: PATH=VALUE or --var NAME=VALUE".to_owned()));
         }
         let Value::Object(spec) = &mut wanted["spec"] else {
@@ -180,6 +183,9 @@ impl Set {
         }
         for change in &self.changes {
             write_value(spec, change)?;
+        }
+        for (path, value) in &self.values {
+            set(spec, &keys(path)?, value.clone())?;
         }
         for var in &self.vars {
             let (name, value) = parse_assignment(var).map_err(|error| Failure::Usage(error.to_string()))?;
@@ -286,13 +292,6 @@ impl End {
 
 /// Applies `PATH=VALUE`, which sets a value, or `PATH-`, which removes it.
 fn write_value(spec: &mut Map<String, Value>, change: &str) -> Result<(), Failure> {
-    let keys = |path: &str| -> Result<Vec<String>, Failure> {
-        let path = Path::parse(path).map_err(|error| Failure::Usage(format!("{path:?}: {error}")))?;
-        Ok(std::iter::once("values")
-            .chain(path.keys().iter().map(String::as_str))
-            .map(str::to_owned)
-            .collect())
-    };
     match change.strip_suffix('-').filter(|path| !path.contains('=')) {
         Some(path) => {
             remove(spec, &keys(path)?);
@@ -304,6 +303,12 @@ fn write_value(spec: &mut Map<String, Value>, change: &str) -> Result<(), Failur
             set(spec, &keys(&path)?, value)
         }
     }
+}
+
+/// Returns the keys of a value's path, from the top of the spec.
+fn keys(path: &str) -> Result<Vec<String>, Failure> {
+    let parsed = Path::parse(path).map_err(|error| Failure::Usage(format!("{path:?}: {error}")))?;
+    Ok([&["values".to_owned()], parsed.keys()].concat())
 }
 
 fn set(map: &mut Map<String, Value>, keys: &[String], value: Value) -> Result<(), Failure> {

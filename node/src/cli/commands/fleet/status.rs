@@ -71,6 +71,15 @@ fn at_a_glance(status: &Value) -> String {
     let peers = &status["peers"];
     line("Peers", format!("{} connected, {} behind", text(&peers["connected"]), text(&peers["behind"])));
     line("Conflicts", text(&status["conflicts"]));
+    if let Some(drift) = status.get("drift") {
+        let [with, without, unknown] = ["NonCompliant", "Compliant", "Unknown"].map(|state| &drift[state]);
+        line("Drift", format!("{without} compliant, {with} with drift, {unknown} unknown"));
+    }
+    for rollout in status["rollouts"].as_array().into_iter().flatten() {
+        let [namespace, name, phase] = ["namespace", "name", "phase"].map(|field| text(&rollout[field]));
+        let wave = rollout["wave"].as_str().map_or_else(String::new, |wave| format!(" at {wave}"));
+        line("Rollout", format!("{name} in {namespace}: {phase}{wave}"));
+    }
     if let Some(contact_ms) = status["lastContact"].as_u64() {
         let ago = human_duration(now_ms().saturating_sub(contact_ms));
         line("Hub heard", format!("{} ({ago} ago)", rfc3339(contact_ms)));

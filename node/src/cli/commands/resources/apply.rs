@@ -10,6 +10,7 @@ use crate::cli::arguments::{Files, Intent, Limit};
 use crate::cli::client::context::Session;
 use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
+use crate::cli::commands::fleet::rollout::start::{Pace, keep_base};
 use crate::cli::commands::history::conflicts::{confirm, lost_paths};
 use crate::cli::failure::Failure;
 use crate::cli::manifest::live::present;
@@ -36,6 +37,7 @@ Examples:
   driftless apply -f profile.yaml
   driftless apply -f policies/ -R --reason 'INC-42 second till'
   driftless apply -f profile.yaml --max-sites 100
+  driftless apply -f profile.yaml --rollout --waves 10%,100% --soak 1h
   cat site.yaml | driftless apply -f -
   driftless apply -f profile.yaml --dry-run")]
 pub struct Apply {
@@ -48,10 +50,19 @@ pub struct Apply {
     /// The limit on affected sites.
     #[command(flatten)]
     pub limit: Limit,
+    /// Bring profiles and channels of apps to the sites in waves; other changes take effect at once
+    #[arg(long, help_heading = "Rollout")]
+    pub rollout: bool,
+    /// The waves and budgets of these rollouts.
+    #[command(flatten)]
+    pub pace: Pace,
 }
 
 impl Apply {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        if !self.rollout && self.pace != Pace::default() {
+            return Err(Failure::Usage("waves and budgets need --rollout. Nothing was changed.".to_owned()));
+        }
         let mut manifests = read(&self.files, &session.namespace)?;
         // Resources that others refer to go first, so that no site hears of a missing one.
         manifests.sort_by_key(|manifest| match manifest.resource.kind {
@@ -62,10 +73,10 @@ impl Apply {
         let total = manifests.len();
         let mut steps = steps(session, manifests).await?;
         if self.limit.max_sites().is_some() {
-            planned(&steps).check(session, &self.limit).await?;
+            planned(&steps, self.rollout).check(session, &self.limit).await?;
         }
         if total > TOLD_MAX {
-            steps.retain(|step| !step.is_done);
+            steps.retain(|step| !step.is_done || (self.rollout && step.can_move()));
         }
         let how = How {
             reason: self.intent.reason.as_deref(),
@@ -73,7 +84,11 @@ impl Apply {
             max_sites: self.limit.max_sites(),
         };
         let outcome = each(&steps, &self.limit, async |step| {
-            let outcome = make(session, &step.manifest, step.live.clone(), &step.conflicts, how).await?;
+            if self.rollout && step.can_move() {
+                return self.roll_out(session, step, how).await;
+            }
+            let (outcome, _) =
+                make(session, &step.manifest, step.live.clone(), &step.conflicts, how, false).await?;
             Ok(format!("{} {}{}", step.manifest.reported(), outcome.said(), self.intent.suffix()))
         })
         .await;
@@ -86,6 +101,33 @@ impl Apply {
         }
         outcome
     }
+
+    /// Applies a manifest so that no site changes, and starts the rollouts that bring it to the sites.
+    async fn roll_out(&self, session: &Session, step: &Step, how: How<'_>) -> Result<String, Failure> {
+        let Step { manifest, conflicts, .. } = step;
+        let mut live = session.find(&manifest.path()).await?;
+        let is_new = live.is_none();
+        if is_new {
+            // A draft applies to no site, so it is the revision from which a new profile moves.
+            let mut draft = manifest.clone();
+            merge_patch(&mut draft.value, &serde_json::json!({"spec": {"lifecycle": "Draft"}}));
+            apply(session, &draft, how).await?;
+            live = session.find(&manifest.path()).await?;
+        }
+        let (outcome, subjects) = match live {
+            Some(_) => make(session, manifest, live, conflicts, how, true).await?,
+            None => (Applied::Created, vec![Value::Null]),
+        };
+        let outcome = if is_new { Applied::Created } else { outcome };
+        let mut lines = vec![format!("{} {}{}", manifest.reported(), outcome.said(), self.intent.suffix())];
+        for subject in subjects {
+            lines.push(match how.dry_run {
+                Some(_) => "a rollout would start".to_owned(),
+                None => self.pace.start(session, &manifest.namespace, subject, &self.intent).await?,
+            });
+        }
+        Ok(lines.join("\n"))
+    }
 }
 
 /// A manifest with the existing resource.
@@ -96,6 +138,19 @@ struct Step {
     conflicts: Vec<String>,
     /// Whether the resource already matches the manifest.
     is_done: bool,
+}
+
+impl Step {
+    /// Returns whether a rollout can bring the manifest to the sites. No site runs a new app yet.
+    fn can_move(&self) -> bool {
+        match self.manifest.resource.kind {
+            "Profile" => {
+                self.live.is_some()
+                    || self.manifest.value["spec"].get("lifecycle").is_none_or(|is| is == "Published")
+            }
+            kind => kind == "App" && self.live.is_some(),
+        }
+    }
 }
 
 impl AsRef<Manifest> for Step {
@@ -145,9 +200,11 @@ pub(in crate::cli) struct How<'a> {
 }
 
 /// Collects the changes that the manifests would make together. New sites are left out, because they run nothing yet.
-fn planned(steps: &[Step]) -> Planned {
+fn planned(steps: &[Step], in_waves: bool) -> Planned {
     let mut planned = Planned::default();
-    for Step { manifest, live, .. } in steps.iter().filter(|step| !step.is_done) {
+    for Step { manifest, live, .. } in
+        steps.iter().filter(|step| !(step.is_done || in_waves && step.can_move()))
+    {
         let wanted = three_way::with_last_applied(&manifest.value);
         match live {
             None if manifest.resource == Resource::of_kind(Kind::Site) => {}
@@ -168,17 +225,20 @@ pub(in crate::cli) async fn apply(
     manifest: &Manifest,
     how: How<'_>,
 ) -> Result<Applied, Failure> {
-    make(session, manifest, session.find(&manifest.path()).await?, &[], how).await
+    Ok(make(session, manifest, session.find(&manifest.path()).await?, &[], how, false).await?.0)
 }
 
 /// Applies a manifest to a known state of the resource. `conflicts` names the conflicts that the manifest decides.
+///
+/// With `in_waves`, sites keep what they run, and the result has the subjects for rollouts.
 async fn make(
     session: &Session,
     manifest: &Manifest,
     live: Option<Value>,
     conflicts: &[String],
     how: How<'_>,
-) -> Result<Applied, Failure> {
+    in_waves: bool,
+) -> Result<(Applied, Vec<Value>), Failure> {
     let wanted = three_way::with_last_applied(&manifest.value);
     let parameters = |query: Query| {
         let query = query.with_some("reason", how.reason).with_some("dryRun", how.dry_run);
@@ -187,7 +247,7 @@ async fn make(
     let mut live = match live {
         Some(live) => live,
         None => match session.post(&parameters(manifest.collection()), &wanted).await {
-            Ok(_) => return Ok(Applied::Created),
+            Ok(_) => return Ok((Applied::Created, vec![])),
             // Another client has just created the resource, so the manifest becomes a change to it.
             Err(failure) if failure.is_already_there() => session.get(&manifest.path()).await?,
             Err(failure) => return Err(failure),
@@ -198,10 +258,14 @@ async fn make(
         |path: &&String| wanted.pointer(path).and_then(Value::as_object).is_some_and(|map| !map.is_empty());
     let (maps, values): (Vec<&String>, Vec<&String>) = conflicts.iter().partition(is_map);
     let mut outcome = Applied::Unchanged;
+    let mut subjects = vec![];
     for attempt in 1.. {
         let mut patch = three_way::patch(&live, &wanted).unwrap_or_default();
         for path in &values {
             name(&mut patch, path, &wanted);
+        }
+        if in_waves {
+            subjects = keep_base(&live, &mut patch);
         }
         if patch.is_null() {
             break;
@@ -225,7 +289,7 @@ async fn make(
         confirm(session, &manifest.target(), &maps, how.reason).await?;
         outcome = Applied::Configured;
     }
-    Ok(outcome)
+    Ok((outcome, subjects))
 }
 
 /// Adds the manifest's value at a path to the patch, even if the resource already shows that value.
