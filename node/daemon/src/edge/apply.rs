@@ -227,9 +227,7 @@ impl Run {
     }
 
     async fn round(&mut self) -> Result<(), Stopping> {
-        if self.take_changes().await? || self.wanted.look_again(self.backend.now_ms()).is_some() {
-            self.look().await?;
-        }
+        self.take_changes().await?;
         self.converge().await?;
         self.report().await?;
         self.checkpoints.write_due(&*self.backend).await
@@ -239,48 +237,42 @@ impl Run {
         *self.applier.ending.borrow()
     }
 
-    /// Reads the latest changes, and returns whether they can matter.
-    async fn take_changes(&mut self) -> Result<bool, Stopping> {
+    /// Reads the latest changes, and resolves the site if they can matter. It takes one turn of the owner.
+    async fn take_changes(&mut self) -> Result<(), Stopping> {
         self.positions.borrow_and_update();
         let place = self.applier.place.clone();
+        let is_due = self.wanted.look_again(self.backend.now_ms()).is_some();
         let mut follower = self.follower;
         let mut checkpoints = std::mem::take(&mut self.checkpoints);
+        let mut relevant = std::mem::take(&mut self.relevant);
+        let mut reported = self.reported.take();
         let query = move |held: &Held| {
             let news = follower.look(held);
             // After a revocation, the site's status may still hold reports of a revoked node.
             let mut is_report_old = news.authority_changed;
             // At the first round, or after too many changes, everything may have changed.
-            let mut matters = news.documents.is_none();
+            let mut matters = is_due || news.documents.is_none();
             for document in news.documents.into_iter().flatten() {
                 matters |= can_matter(&place, document);
                 // A concurrent write may have replaced this node's report.
                 is_report_old |= is_own_status(&place, document);
                 checkpoints.note(&place, document);
             }
-            (follower, checkpoints, is_report_old, matters)
+            checkpoints.keep_due(held);
+            reported.take_if(|said| is_report_old && !matches!(status::news(held, &place, said), Ok(None)));
+            let begun = Instant::now();
+            let looked = matters.then(|| (look(held, &place, &mut relevant), begun.elapsed()));
+            (follower, checkpoints, relevant, reported, looked)
         };
-        let (follower, checkpoints, is_report_old, matters) = read(&*self.backend, query).await?;
-        self.follower = follower;
-        self.checkpoints = checkpoints;
-        if is_report_old {
-            self.reported = None;
-        }
-        Ok(matters)
-    }
-
-    /// Resolves the site's desired configuration.
-    async fn look(&mut self) -> Result<(), Stopping> {
-        let place = self.applier.place.clone();
-        let mut relevant = std::mem::take(&mut self.relevant);
-        let begun = Instant::now();
-        let looked = read(&*self.backend, move |held| (look(held, &place, &mut relevant), relevant));
-        let ((wanted, interest), relevant) = looked.await?;
-        self.looked_for = begun.elapsed();
-        self.relevant = relevant;
+        let looked;
+        (self.follower, self.checkpoints, self.relevant, self.reported, looked) =
+            read(&*self.backend, query).await?;
+        let Some(((wanted, interest), looked_for)) = looked else { return Ok(()) };
         if let Some(interest) = interest {
             self.interest
                 .send_if_modified(|current| std::mem::replace(current, interest.clone()) != interest);
         }
+        self.looked_for = looked_for;
         self.wanted = wanted;
         Ok(())
     }
@@ -300,7 +292,9 @@ impl Run {
         }
         let place = self.applier.place.clone();
         let said = report.clone();
-        if let Ok(None) = read(&*self.backend, move |held| status::news(held, &place, &said)).await? {
+        if self.reported.is_none()
+            && let Ok(None) = read(&*self.backend, move |held| status::news(held, &place, &said)).await?
+        {
             self.reported = Some(report);
             return Ok(());
         }
@@ -378,7 +372,7 @@ impl Run {
 fn can_matter(place: &Place, document: &Document) -> bool {
     match document.scope().kind() {
         ScopeKind::Profiles { namespace } | ScopeKind::Catalog { namespace, .. } => {
-            namespace == place.namespace
+            namespace == place.namespace && document.kind() != Kind::Rollout
         }
         ScopeKind::Site { namespace, site } => {
             // The status holds claims. No selector matches machines or drift reports.

@@ -8,7 +8,7 @@ use driftless_core::replica::CheckpointPolicy;
 use driftless_fleet::held::Held;
 use driftless_identity::principal::Place;
 
-use super::{read, write};
+use super::write;
 
 /// Number of further events of a document after which a failed checkpoint is tried again.
 const CHANGES_BEFORE_RETRY: u64 = 64;
@@ -39,15 +39,14 @@ impl Checkpoints {
         }
     }
 
-    /// Writes the checkpoints that are due.
+    /// Forgets the documents whose history is short.
+    pub(super) fn keep_due(&mut self, held: &Held) {
+        self.changed.retain(|document| is_due(held, document));
+    }
+
+    /// Writes the checkpoints that [`Self::keep_due`] has left.
     pub(super) async fn write_due(&mut self, backend: &dyn Backend) -> Result<(), Stopping> {
-        if self.changed.is_empty() {
-            return Ok(());
-        }
-        let changed = std::mem::take(&mut self.changed);
-        let due = read(backend, move |held| changed.into_iter().filter(|name| is_due(held, name)).collect());
-        let due: Vec<Document> = due.await?;
-        for document in due {
+        for document in std::mem::take(&mut self.changed) {
             let name = document.clone();
             let now_ms = backend.now_ms();
             let written = write(backend, move |held| held.checkpoint(&name, now_ms)).await?;
