@@ -10,6 +10,10 @@ use driftless_sync::quic::{self, Side};
 
 use crate::DaemonError;
 
+/// Size of a hub's receive buffer. All edges answer a change at once, and Linux holds about 200 packets by default.
+/// It grants up to `net.core.rmem_max`.
+const RECEIVE_BYTES: usize = 4 << 20;
+
 /// Opens the endpoint of this run of a node. It ends connections that an earlier run left behind.
 pub(crate) fn open(
     identity: &NodeIdentity,
@@ -19,6 +23,15 @@ pub(crate) fn open(
     address: SocketAddr,
 ) -> Result<quinn::Endpoint, DaemonError> {
     let config = server_config(identity, ping_every)?;
+    let enlarge = || {
+        quinn::udp::UdpSocketState::new((&socket).into())?
+            .set_recv_buffer_size((&socket).into(), RECEIVE_BYTES)
+    };
+    if identity.is_hub()
+        && let Err(error) = enlarge()
+    {
+        tracing::warn!(%error, "the receive buffer stays small, so many edges at once may lose packets");
+    }
     let keys = quic::endpoint_config(&identity.key.signing_key().to_bytes(), boot.0);
     quinn::Endpoint::new(keys, Some(config), socket, Arc::new(quinn::TokioRuntime))
         .map_err(|source| DaemonError::Listen { what: "QUIC", address, flag: "--listen", source })
