@@ -1,10 +1,13 @@
 //! Sites, and their desired and active configurations.
 
+pub(crate) mod listing;
 pub(crate) mod presence;
 pub(crate) mod profile_status;
+pub(crate) mod pulse;
 pub(crate) mod resolved_site;
 pub(crate) mod resolved_sites;
 pub(crate) mod rollouts;
+pub(crate) mod site_details;
 pub(crate) mod site_status;
 pub(crate) mod sites;
 pub(crate) mod statuses;

@@ -129,6 +129,11 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
+    /// Returns the rows of [`Operation::Peers`] that concern a site, without bytes and ages. By default, there are none.
+    fn links(&self, _site: Scope) -> Pending<'_, Result<Vec<Value>, StatusError>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
     /// Checks that the node is ready to serve. The error gives the reason.
     fn ready(&self) -> Result<(), String> {
         Ok(())
@@ -320,6 +325,9 @@ struct Shared {
     /// Permit for questions that are larger than other requests.
     large_questions: Semaphore,
     sites: fleet::site_status::Cache,
+    listings: fleet::listing::Listings,
+    activity: propagation::progress::activity::LastCount,
+    sessions: http::session::Sessions,
     rollout_waits: fleet::rollouts::Waits,
     recent: Mutex<propagation::progress::Recent>,
     counters: http::metrics::Counters,
@@ -340,6 +348,9 @@ impl Api {
             bundles: Arc::new(Semaphore::new(BUNDLES_MAX)),
             large_questions: Semaphore::new(1),
             sites: fleet::site_status::Cache::default(),
+            listings: Default::default(),
+            activity: Default::default(),
+            sessions: Default::default(),
             rollout_waits: fleet::rollouts::Waits::default(),
             recent: Mutex::default(),
             counters: http::metrics::Counters::default(),

@@ -80,6 +80,10 @@ impl Backend for Runtime {
         self.presences().hub(key).is_some_and(|(_, is_connected)| is_connected)
     }
 
+    fn links(&self, site: Scope) -> Pending<'_, Result<Vec<Value>, StatusError>> {
+        Box::pin(self.links_json(site))
+    }
+
     fn deliveries(
         &self,
         place: EventPlace,

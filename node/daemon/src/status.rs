@@ -8,7 +8,7 @@ pub(crate) mod refusals;
 use std::collections::BTreeMap;
 
 use driftless_api::{Backend as _, StatusError, node_of, phase};
-use driftless_core::name::Kind;
+use driftless_core::name::{Kind, Scope};
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_sync::proto::{Condition, CutTarget, PeerKind, PeerStatus};
@@ -54,6 +54,19 @@ impl Runtime {
             json!({"peers": rows, "cuts": cuts})
         });
         peers.await.map_err(|error| StatusError::unavailable(error.to_string()))
+    }
+
+    /// Returns the links of a site: at a hub those with its nodes, and at the site itself all.
+    pub(crate) async fn links_json(&self, site: Scope) -> Result<Vec<Value>, StatusError> {
+        let is_hub = self.identity().is_hub();
+        let rows = self.owner.read_async(move |node| {
+            let wall = |engine_ms: u64| now_ms().saturating_sub(node.now_ms().saturating_sub(engine_ms));
+            let peers = node.engine.peers();
+            let own =
+                peers.iter().filter(|peer| !is_hub || peer.peer.kind.own_scope().as_ref() == Some(&site));
+            own.map(|peer| peer_row(node, peer, &wall)).collect()
+        });
+        rows.await.map_err(|error| StatusError::unavailable(error.to_string()))
     }
 
     /// Returns an overview of the fleet, as far as this node knows it.

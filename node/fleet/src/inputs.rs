@@ -476,6 +476,11 @@ impl SiteFacts {
     }
 }
 
+/// Returns whether a document has the name under which a rollout archives a revision.
+pub fn is_archive_name(document: &Document) -> bool {
+    archive::origin(document).is_some()
+}
+
 /// Returns the profiles and overrides of a namespace, by kind and name.
 fn deciding(replica: &Replica, namespace: &str) -> impl Iterator<Item = Document> {
     let names = |kind| replica.names(kind, Some(namespace), &BTreeMap::new());

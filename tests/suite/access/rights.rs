@@ -305,12 +305,15 @@ fn example(route: &Route, node: &str, event: &str) -> Example {
         ("{namespace}", "acme"),
         ("{event}", event),
         ("{id}", &id),
+        ("{file}", "main.js"),
     ];
     values.iter().for_each(|(part, value)| path = path.replace(part, value));
     let named = if path.starts_with("/api/v1") {
         "acme"
     } else if path.starts_with("/v1/access") {
         "nobody"
+    } else if path.starts_with("/v1/sites") {
+        "store-01"
     } else if route.method == "DELETE" {
         "store-01.none"
     } else if path.contains("/Profile/") {
@@ -326,6 +329,9 @@ fn example(route: &Route, node: &str, event: &str) -> Example {
         "/v1/why-not" => "?site=store-01&namespace=acme&profile=there".to_owned(),
         "/v1/audit" | "/v1/conflicts" | "/v1/tokens" | "/v1/access" if route.method == "GET" => {
             "?namespace=acme".to_owned()
+        }
+        "/v1/sites" | "/v1/activity" | "/v1/values" | "/v1/pulse" => {
+            "?site=store-01&namespace=acme&wait=0s".to_owned()
         }
         "/v1/changes" => "?wait=0s".to_owned(),
         path if path.starts_with("/v1/revert") => "?dryRun=All".to_owned(),

@@ -21,7 +21,7 @@ use crate::threads::blocking;
 #[derive(Default)]
 pub(crate) struct Waits(Mutex<BTreeMap<Document, Wait>>);
 
-fn waits(api: &Api) -> MutexGuard<'_, BTreeMap<Document, Wait>> {
+pub(super) fn waits(api: &Api) -> MutexGuard<'_, BTreeMap<Document, Wait>> {
     api.0.rollout_waits.0.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -32,7 +32,7 @@ async fn read(api: &Api, document: &Document) -> Result<Option<Arc<Rollout>>, St
 }
 
 /// Returns the names of the other hubs to which this node has a link.
-async fn linked_hubs(api: &Api) -> Result<BTreeSet<String>, StatusError> {
+pub(super) async fn linked_hubs(api: &Api) -> Result<BTreeSet<String>, StatusError> {
     let hubs = api.read(|held| hubs::enrolled(held)).await?.map_err(StatusError::internal)?;
     let linked =
         hubs.into_iter().filter(|(_, key)| key.is_some_and(|key| api.backend().has_link_to_hub(key)));

@@ -6,15 +6,16 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use driftless_format::time::{human_duration, parse_duration, rfc3339};
-use driftless_identity::caller::{Caller, Shown, Voucher};
+use driftless_identity::caller::{Caller, Right, Shown, Voucher};
 use driftless_identity::quota::Share;
 use hyper::body::Body as _;
 use serde::Deserialize;
 
 use super::accept::Form;
 use super::metrics::Timed;
-use super::request::{ListQuery, is_true, query};
+use super::request::{ListQuery, bearer, is_true, query};
 use super::server::{Holder, Newcomer, Presented, Stop};
+use super::session;
 use super::status_error::StatusError;
 use crate::access::{Needs, Rule};
 use crate::{Api, Freshness, REQUESTS_MAX, REQUESTS_PER_CALLER_MAX};
@@ -73,6 +74,12 @@ fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>)
     }
     if let Some(rule) = rule {
         rule.allows(caller, api.local()).map_err(|why| refused(&why))?;
+        // A session must not make credentials that outlast it.
+        let administers =
+            matches!(rule.needs, Needs::Everywhere(Right::Administer) | Needs::There(Right::Administer));
+        if administers && bearer(request.headers()).is_some_and(|token| token.starts_with(session::PREFIX)) {
+            return Err(refused("a session of the page may not administer; use the command line"));
+        }
     }
     Form::wanted(&request)?;
     check_staleness(api, request.uri())?;
@@ -122,6 +129,11 @@ impl Vouched {
 fn holder_of_token(api: &Api, request: &Request) -> Result<Holder, StatusError> {
     let token = bearer(request.headers()).ok_or_else(StatusError::unauthorized)?;
     let newcomer = request.extensions().get::<Newcomer>();
+    if token.starts_with(session::PREFIX) {
+        let holder = session::holder(api, token).ok_or_else(StatusError::session_ended)?;
+        newcomer.inspect(|newcomer| newcomer.is_known());
+        return Ok(holder);
+    }
     match api.backend().bearer(token) {
         Ok(holder) => {
             newcomer.inspect(|newcomer| newcomer.is_known());
@@ -133,11 +145,6 @@ fn holder_of_token(api: &Api, request: &Request) -> Result<Holder, StatusError> 
             Err(StatusError::refused_token(&why))
         }
     }
-}
-
-fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
 #[derive(Deserialize)]

@@ -96,6 +96,12 @@ pub(crate) async fn json(headers: &HeaderMap, raw: Body) -> Result<Value, Status
     }
 }
 
+/// Returns the bearer token of a request.
+pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+}
+
 /// Reads a large JSON question, which may name everything that a hub holds.
 ///
 /// A question above the usual limit waits until the previous one is answered, which bounds the memory. The

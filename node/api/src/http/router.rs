@@ -4,10 +4,10 @@ use axum::Json;
 use axum::http::Method;
 use driftless_identity::caller::Right::{Administer, Read, Write};
 
-use super::{health, metrics};
+use super::{health, metrics, page, session};
 use crate::access::Needs::{Credential, Everywhere, Glance, Nothing, There};
 use crate::access::Routes;
-use crate::fleet::rollouts;
+use crate::fleet::{listing, pulse, rollouts, site_details};
 use crate::history::{self, audit, blame, changes, conflicts, revert};
 use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
@@ -25,7 +25,21 @@ const NAMESPACE: &str = "/api/v1/namespaces/{name}";
 
 /// Returns every route.
 pub(crate) fn routes() -> Routes {
-    changing(reading(kubernetes(Routes::default())))
+    of_page(changing(reading(kubernetes(Routes::default()))))
+}
+
+/// Adds the page for operators, and the routes that exist for it.
+fn of_page(routes: Routes) -> Routes {
+    routes
+        .get("/ui", Nothing, page::index)
+        .get("/ui/{file}", Nothing, page::file)
+        .post("/v1/session", Credential, session::begin)
+        .add(Method::DELETE, "/v1/session", Credential, session::end)
+        .get("/v1/pulse", There(Read), pulse::pulse)
+        .get("/v1/activity", There(Read), progress::activity::activity)
+        .get("/v1/sites", There(Read), listing::sites)
+        .get("/v1/sites/{namespace}/{name}", There(Read), site_details::site)
+        .get("/v1/values", There(Read), why::values::values)
 }
 
 /// Adds the routes that kubectl uses.

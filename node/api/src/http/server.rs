@@ -85,6 +85,11 @@ impl Stop {
         self.holder = Some(holder);
     }
 
+    /// Returns the holder of the request's credential.
+    pub(super) fn holder(&self) -> Option<Holder> {
+        self.holder.clone()
+    }
+
     /// Refuses a caller whose credential was revoked after the request began.
     pub(crate) fn check(stop: Option<&Self>) -> Result<(), StatusError> {
         match stop.and_then(|stop| stop.holder.as_ref()) {

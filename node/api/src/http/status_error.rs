@@ -74,6 +74,12 @@ impl StatusError {
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
+    /// The session of a page is unknown or over.
+    pub(crate) fn session_ended() -> Self {
+        let message = "the session has ended, or its link was used already; sign in again";
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+    }
+
     /// This node or this caller may not do that.
     pub fn forbidden(named: Named<'_>, why: &str) -> Self {
         let name = if named.name.is_empty() { String::new() } else { format!(" {:?}", named.name) };

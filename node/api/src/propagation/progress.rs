@@ -7,6 +7,8 @@
 //! reports that it runs its desired configuration. Sites that only an unreachable hub could report count as
 //! unknown, never as done.
 
+pub(crate) mod activity;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, MutexGuard, PoisonError};
 

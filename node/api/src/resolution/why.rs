@@ -3,6 +3,8 @@
 //! Resolution names the deciding object, and the place in it. The replica gives the author, time and reason
 //! of the write at that place. It also gives concurrent values that are still listed as conflicts.
 
+pub(crate) mod values;
+
 use std::sync::Arc;
 
 use axum::Json;
@@ -16,6 +18,7 @@ use driftless_core::resolve::path::Path;
 use driftless_core::resolve::{
     Contribution, ExplainError, Explanation, Layer, WhyNot, resolve_and_explain, short, why_not as term,
 };
+use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{applying_state, state_at};
 use driftless_format::time::rfc3339;
 use serde::Deserialize;
@@ -62,13 +65,7 @@ pub(crate) async fn why(
             let own = api.clone();
             let explained = api.read(move |held| {
                 let about = about_now(&own, held, &site)?;
-                Explained::of(&about, &path, |document| {
-                    let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
-                        Some(revision) => state_at(held, document, revision),
-                        None => applying_state(held, document),
-                    };
-                    state.map_err(StatusError::internal)
-                })
+                Explained::of(&about, &path, |document| present_state(held, &about, document))
             });
             explained.await??
         }
@@ -117,6 +114,19 @@ impl Explained {
         shown["configHash"] = json!(self.config_hash);
         shown
     }
+}
+
+/// Returns the state of a document whose values the site gets.
+fn present_state(
+    held: &Held,
+    about: &About,
+    document: &Document,
+) -> Result<Option<Arc<DocumentState>>, StatusError> {
+    let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
+        Some(revision) => state_at(held, document, revision),
+        None => applying_state(held, document),
+    };
+    state.map_err(StatusError::internal)
 }
 
 fn past_state(about: &About, document: &Document) -> Result<Option<Arc<DocumentState>>, StatusError> {

@@ -17,7 +17,8 @@ pub(crate) fn name(profile: &Document, revision: &str) -> Option<Document> {
 pub(crate) fn origin(archive: &Document) -> Option<(Document, &str)> {
     let (profile, revision) = archive.name().rsplit_once('.').filter(|_| archive.kind() == Kind::Profile)?;
     let profile = Document::new(Kind::Profile, archive.namespace(), profile).ok()?;
-    (revision.len() == REVISION_SHORT_DIGITS).then_some((profile, revision))
+    (revision.len() == REVISION_SHORT_DIGITS && revision.bytes().all(|digit| digit.is_ascii_hexdigit()))
+        .then_some((profile, revision))
 }
 
 /// Returns the archive of a spec, as a resource.

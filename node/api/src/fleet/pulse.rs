@@ -1,0 +1,124 @@
+//! `GET /v1/pulse`: the one watch of a page. It sends a line when the page should read again, whatever changed.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{Uri, header};
+use axum::response::{IntoResponse, Response};
+use driftless_format::time::rfc3339;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::listing::{Listing, listing};
+use super::rollouts::linked_hubs;
+use crate::access::check_reading_in;
+use crate::history::changes::{wait, waiter};
+use crate::http::request;
+use crate::http::server::Stop;
+use crate::http::status_error::StatusError;
+use crate::{Api, Caller};
+
+/// Pause between two looks, and the least age of a listing that a write outdates.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Least time between two lines.
+const LINE_EVERY: Duration = Duration::from_millis(400);
+/// Interval at which presence is read. One more line follows the last change after this time, because other hubs
+/// and cached counts follow a moment later.
+const PRESENCE_EVERY: Duration = Duration::from_secs(1);
+/// Longest silence. An empty line then keeps proxies from closing the watch, and shows that the node lives.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// An edge without a link of its own counts as cut off if its site has heard no hub for so long.
+const CONTACT_MS: u64 = 2_000;
+
+#[derive(Deserialize)]
+struct Question {
+    namespace: Option<String>,
+    /// Ends the watch after this time.
+    wait: Option<String>,
+}
+
+struct Pulse {
+    api: Api,
+    namespace: String,
+    stop: Option<Stop>,
+    ends: Option<Instant>,
+    told: Option<(u64, blake3::Hash, bool)>,
+    owes_line: bool,
+    _place: tokio::sync::OwnedSemaphorePermit,
+}
+
+pub(crate) async fn pulse(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    stop: Option<Extension<Stop>>,
+    uri: Uri,
+) -> Result<Response, StatusError> {
+    let question: Question = request::query(&uri)?;
+    let namespace = question.namespace.unwrap_or_else(|| api.local().namespace.clone());
+    check_reading_in(&caller, Some(&namespace))?;
+    let ends = question.wait.map(|text| wait(Some(&text), 0)).transpose()?.map(|time| Instant::now() + time);
+    let pulse = Pulse {
+        _place: waiter(&api)?,
+        api,
+        namespace,
+        stop: stop.map(|stop| stop.0),
+        ends,
+        told: None,
+        owes_line: false,
+    };
+    let lines = futures_util::stream::unfold(pulse, |mut pulse| async move {
+        // The client connects again, and learns the cause from that answer.
+        let line =
+            pulse.next().await.inspect_err(|error| tracing::debug!(%error, "a page's watch ends")).ok()??;
+        Some((Ok::<_, Infallible>(line), pulse))
+    });
+    Ok(([(header::CONTENT_TYPE, "application/jsonl")], Body::from_stream(lines)).into_response())
+}
+
+impl Pulse {
+    /// Waits for the next line. Returns `None` at the end of the watch.
+    async fn next(&mut self) -> Result<Option<String>, StatusError> {
+        let begun = Instant::now();
+        let mut pause = if self.told.is_some() { LINE_EVERY } else { Duration::ZERO };
+        while self.ends.is_none_or(|ends| Instant::now() < ends) {
+            tokio::select! {
+                () = sleep(std::mem::replace(&mut pause, LOOK_EVERY)) => Stop::check(self.stop.as_ref())?,
+                () = Stop::stopped(&mut self.stop) => break,
+            }
+            let position = *self.api.backend().positions().borrow();
+            let suffices = |last: &Listing| {
+                last.made.elapsed() < if last.position < position { LOOK_EVERY } else { PRESENCE_EVERY }
+            };
+            let listing = listing(&self.api, &self.namespace, suffices).await?;
+            let now = (listing.position, listing.digest, self.is_cut_off().await?);
+            let before = self.told.replace(now);
+            if before != Some(now) || (self.owes_line && begun.elapsed() > PRESENCE_EVERY) {
+                self.owes_line = before.is_some_and(|before| before != now);
+                return Ok(Some(format!("{}\n", self.line(now.2).await?)));
+            }
+            if begun.elapsed() >= SILENCE_MAX {
+                return Ok(Some("\n".to_owned()));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn is_cut_off(&self) -> Result<bool, StatusError> {
+        let contact_ms = self.api.backend().freshness().last_contact_ms;
+        let is_silent = contact_ms.is_none_or(|at_ms| self.api.now_ms().saturating_sub(at_ms) > CONTACT_MS);
+        Ok(self.api.local().site.is_some() && is_silent && linked_hubs(&self.api).await?.is_empty())
+    }
+
+    async fn line(&self, is_cut_off: bool) -> Result<Value, StatusError> {
+        let as_of_ms = self.api.backend().freshness().as_of_ms;
+        // An edge that has heard no hub since its start knows only when its newest change was made.
+        let newest_ms = if as_of_ms.is_none() { self.api.newest_change_ms().await? } else { None };
+        Ok(
+            json!({"isCutOff": is_cut_off, "asOf": as_of_ms.map(rfc3339), "newestChange": newest_ms.map(rfc3339)}),
+        )
+    }
+}

@@ -1,0 +1,95 @@
+//! `GET /v1/activity`: the open rollouts of a namespace, and how far the newest changes of people have come.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::Uri;
+use axum::{Extension, Json};
+use driftless_core::event::Event;
+use driftless_core::ids::EventId;
+use driftless_core::name::Kind;
+use driftless_fleet::inputs::is_archive_name;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{KEPT_MS, count};
+use crate::access::check_reading_in;
+use crate::fleet::rollouts;
+use crate::http::request;
+use crate::http::status_error::StatusError;
+use crate::kubernetes::selector::LabelSelector;
+use crate::{Api, Caller};
+
+/// Most changes, and most rollouts, of one answer.
+const SHOWN_MAX: usize = 8;
+
+/// The last count. Many open pages ask for it at once, and share it.
+#[derive(Default)]
+pub(crate) struct LastCount(tokio::sync::Mutex<Option<(Instant, Vec<EventId>, Value)>>);
+
+#[derive(Deserialize)]
+struct Question {
+    namespace: Option<String>,
+}
+
+pub(crate) async fn activity(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let namespace =
+        request::query::<Question>(&uri)?.namespace.unwrap_or_else(|| api.local().namespace.clone());
+    check_reading_in(&caller, Some(&namespace))?;
+    let is_shown = |event: &Arc<Event>| {
+        let document = &event.header().document;
+        let is_step = || event.operations().iter().all(|operation| operation.path().starts_with("/status/"));
+        let is_of_rollout = document.kind() == Kind::Rollout || is_archive_name(document) || is_step();
+        document.namespace() == namespace
+            && !is_of_rollout
+            && caller.may_read_document(api.local(), document).is_ok()
+    };
+    let open = rollouts::progress::open(&api).await?;
+    let open: Vec<&Value> = open
+        .iter()
+        .filter(|open| open["namespace"] == *namespace)
+        .map(|open| &open["name"])
+        .take(SHOWN_MAX)
+        .collect();
+    let mut last = api.0.activity.0.lock().await;
+    let events: Vec<Arc<Event>> = api
+        .recent_changes()
+        .await?
+        .into_iter()
+        .map(|entry| entry.event)
+        .filter(is_shown)
+        .take(SHOWN_MAX)
+        .collect();
+    let ids: Vec<EventId> = events.iter().map(|event| event.id()).collect();
+    let changes = match &*last {
+        Some((at, known, changes)) if *known == ids && at.elapsed() < Duration::from_millis(KEPT_MS) => {
+            changes.clone()
+        }
+        _ => {
+            let begun = Instant::now();
+            let counted = count(&api, events, &LabelSelector::default()).await?;
+            let changes: Value = counted.iter().map(|progress| progress.to_json(api.now_ms())).collect();
+            // A hub that does not answer makes a count slow. The waiting requests must not each repeat it.
+            let at =
+                if begun.elapsed() > Duration::from_millis(KEPT_MS / 2) { Instant::now() } else { begun };
+            *last = Some((at, ids, changes.clone()));
+            changes
+        }
+    };
+    Ok(Json(json!({"rollouts": open, "changes": changes})))
+}
+
+impl Api {
+    /// Returns the time of the newest change that came from a hub.
+    pub(crate) async fn newest_change_ms(&self) -> Result<Option<u64>, StatusError> {
+        let changes = self.recent_changes().await?;
+        let headers = changes.iter().map(|entry| entry.event.header());
+        Ok(headers.filter(|header| !header.document.is_site_written()).map(|header| header.time_ms).max())
+    }
+}
