@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 use super::commands::access::{auth, authority, kubeconfig, rekey, revoke, roles, token};
 use super::commands::daemon::{edge, hub};
 use super::commands::fleet::{
-    drift, overrides, render, resolve, rollout, site, status, trace, verify, wait, why,
+    drift, overrides, render, resolve, rollout, site, status, trace, ui, verify, wait, why,
 };
 use super::commands::history::{audit, blame, changes, conflicts, revert};
 use super::commands::operations::{
@@ -75,6 +75,7 @@ pub enum Command {
     Rollout(rollout::Rollouts),
     #[command(subcommand)]
     Drift(drift::Drift),
+    Ui(ui::Ui),
     Status(status::Status),
     Peers(peers::Peers),
     Trace(trace::Trace),

@@ -173,6 +173,19 @@ impl<'a> Ask<'a> {
     }
 }
 
+#[derive(Debug)]
+struct NoCertificate;
+
+impl rustls::client::ResolvesClientCert for NoCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
+}
+
 /// A client of one node's API, with one user's credentials.
 pub struct Client {
     endpoint: Endpoint,
@@ -341,7 +354,29 @@ impl Client {
         request.body(body).expect("paths are encoded, and headers checked, before they come here")
     }
 
-    async fn connect(&self) -> Result<Sender, ClientError> {
+    /// Returns a client of the same node that shows no credential.
+    pub(super) fn anonymous(&self) -> Self {
+        let mut tls = rustls::ClientConfig::clone(&self.tls);
+        tls.client_auth_cert_resolver = Arc::new(NoCertificate);
+        Self {
+            endpoint: self.endpoint.clone(),
+            route: self.route.clone(),
+            tls: Arc::new(tls),
+            token: None,
+            is_for_hubs: self.is_for_hubs,
+            idle: Mutex::default(),
+        }
+    }
+
+    /// Returns a path behind the prefix of the server's address.
+    pub(super) fn path(&self, path: &str) -> String {
+        self.endpoint.path(path)
+    }
+
+    /// Connects to the node, and verifies it.
+    pub(super) async fn open_tls(
+        &self,
+    ) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>, ClientError> {
         let unreachable = |why: String| ClientError::Unreachable { server: self.server().to_owned(), why };
         let name = self.route.server_name.as_deref().unwrap_or(self.endpoint.server_name()).to_owned();
         let name = ServerName::try_from(name)
@@ -370,6 +405,11 @@ impl Client {
             let why = "it is an edge, and the access token counts at hubs only, so it was not sent";
             return Err(unreachable(why.to_owned()));
         }
+        Ok(stream)
+    }
+
+    async fn connect(&self) -> Result<Sender, ClientError> {
+        let stream = self.open_tls().await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = handshake.map_err(|error| self.broken(error, ""))?;
         tokio::spawn(async move {

@@ -76,6 +76,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Override(command) => done(command.run(&session()?).await),
         Command::Rollout(command) => done(command.run(&session()?).await),
         Command::Drift(command) => done(command.run(&session()?).await),
+        Command::Ui(command) => done(command.run(&session()?).await),
         Command::Status(command) => done(command.run(&session()?).await),
         Command::Peers(command) => done(command.run(&session()?).await),
         Command::Trace(command) => done(command.run(&session()?).await),

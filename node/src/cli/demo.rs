@@ -75,11 +75,7 @@ impl Demo {
         let outcome = match up {
             None => Ok(()),
             Some(Err(failure)) => Err(failure),
-            Some(Ok(())) => {
-                screen::show(&fleet, &plan, dir.path(), self.dir.is_some())?;
-                watch(&mut fleet, &mut stop).await;
-                Ok(())
-            }
+            Some(Ok(())) => self.serve(&mut fleet, &plan, &mut stop).await,
         };
         crate::cli::output::note::note("stopping every node…");
         fleet.stop().await;
@@ -89,6 +85,17 @@ impl Demo {
             Err(_) => dir.keep(),
         }
         outcome
+    }
+
+    /// Shows the running fleet, and serves the page of its first hub until the user stops the demo.
+    async fn serve(&self, fleet: &mut Fleet, plan: &Plan, stop: &mut Stop) -> Result<(), Failure> {
+        let door = crate::cli::commands::fleet::ui::Door::open(&fleet.nodes()[0].session()?, 0).await?;
+        crate::cli::output::print::out(&format!("Open the page: {}\n", door.url))?;
+        screen::show(fleet, plan, fleet.dir(), self.dir.is_some())?;
+        tokio::select! {
+            () = watch(fleet, stop) => Ok(()),
+            failed = door.serve() => failed,
+        }
     }
 
     fn plan(&self, dir: &Path) -> Result<Plan, Failure> {

@@ -8,6 +8,7 @@ pub(in crate::cli) mod rollout;
 pub(in crate::cli) mod site;
 pub(in crate::cli) mod status;
 pub(in crate::cli) mod trace;
+pub(in crate::cli) mod ui;
 pub(in crate::cli) mod verify;
 pub(in crate::cli) mod wait;
 pub(in crate::cli) mod why;

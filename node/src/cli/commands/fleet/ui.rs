@@ -1,0 +1,113 @@
+//! `ui` opens the page of a node, signed in.
+//!
+//! Browsers know no Ed25519, so they can neither verify a node nor show a client certificate. This command does
+//! both. It begins a session, and passes connections from loopback on to the node. These carry no credential of
+//! their own, so other users of this machine gain nothing by them.
+
+use std::net::Ipv4Addr;
+use std::process::Stdio;
+use std::sync::Arc;
+
+use clap::Args;
+use serde_json::Value;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::cli::client::Client;
+use crate::cli::client::context::Session;
+use crate::cli::client::query::Query;
+use crate::cli::failure::Failure;
+use crate::cli::output::{note, print};
+
+/// Most connections at a time. Further ones wait.
+const CONNECTIONS_MAX: usize = 512;
+
+/// Open the node's page in a browser, signed in with your credentials
+///
+/// The command prints an address on this machine, and serves it until Ctrl-C. The address signs one browser in, for 8
+/// hours at most. BROWSER names another program to open it.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  driftless ui
+  driftless ui --no-browser --port 8080")]
+pub struct Ui {
+    /// Only print the address
+    #[arg(long)]
+    pub no_browser: bool,
+    /// The port on 127.0.0.1; a free one unless given
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    pub port: u16,
+}
+
+/// A way from this machine's browser to a node's page.
+pub(in crate::cli) struct Door {
+    /// The address that signs a browser in.
+    pub(in crate::cli) url: String,
+    listener: TcpListener,
+    node: Arc<Client>,
+}
+
+impl Ui {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let door = Door::open(session, self.port).await?;
+        print::out(&format!("{}\n", door.url))?;
+        if !self.no_browser {
+            let usual = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+            let program = std::env::var("BROWSER")
+                .ok()
+                .filter(|name| !name.is_empty())
+                .unwrap_or_else(|| usual.to_owned());
+            let mut browser = tokio::process::Command::new(&program);
+            // Ctrl-C must not reach the browser.
+            if let Err(error) = browser.arg(&door.url).stdin(Stdio::null()).process_group(0).spawn() {
+                note::note(&format!("{program} does not start ({error}); open the address yourself."));
+            }
+        }
+        note::note("The page works while this command runs. Ctrl-C ends it.");
+        door.serve().await
+    }
+}
+
+impl Door {
+    pub(in crate::cli) async fn open(session: &Session, port: u16) -> Result<Self, Failure> {
+        let failed = |error| Failure::io("listen on", format!("port {port}"), error);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
+        let begun = session.post(&Query::new("/v1/session"), &Value::Null).await?;
+        let token = begun["token"].as_str().ok_or_else(|| Failure::answer("a sign-in", "it has no token"))?;
+        let mut url = format!(
+            "http://{}{}#session={token}",
+            listener.local_addr().map_err(failed)?,
+            session.client.path("/ui/")
+        );
+        if session.namespace != "default" {
+            url += &format!("&namespace={}", session.namespace);
+        }
+        Ok(Self { url, listener, node: Arc::new(session.client.anonymous()) })
+    }
+
+    /// Passes connections on. It returns only with an error.
+    pub(in crate::cli) async fn serve(self) -> Result<(), Failure> {
+        let mut connections = JoinSet::new();
+        loop {
+            while connections.try_join_next().is_some() {}
+            if connections.len() >= CONNECTIONS_MAX {
+                connections.join_next().await;
+            }
+            let (mut browser, _) =
+                self.listener.accept().await.map_err(|error| Failure::io("accept", "a connection", error))?;
+            let node = Arc::clone(&self.node);
+            connections.spawn(async move {
+                let passed = async {
+                    browser.set_nodelay(true)?;
+                    let mut node = node.open_tls().await.map_err(std::io::Error::other)?;
+                    tokio::io::copy_bidirectional(&mut browser, &mut node).await
+                };
+                // The page tells its user when the node does not answer.
+                if let Err(error) = passed.await {
+                    tracing::debug!(%error, "a connection of the browser ended");
+                }
+            });
+        }
+    }
+}
