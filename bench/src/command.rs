@@ -48,6 +48,10 @@ pub(crate) enum What {
     Swarm,
     /// Watchers and readers at a hub with thousands of sites, half of them connected.
     Watchers,
+    /// Good and bad changes in waves, over whole edges and in virtual time, while coordinators are killed.
+    Rollouts,
+    /// The page for operators in Chromium, at a hub with 10,000 sites.
+    Page,
     /// Configurations of many sites: resolving, explaining, and the impact of a changed profile.
     Resolve,
     /// Real histories of many writers: convergence of replicas, and automatic merges beside those by people.
@@ -108,7 +112,8 @@ impl Command {
 }
 
 /// Runs that the document shows besides [`MEASUREMENTS`].
-pub(crate) const BESIDES: [&str; 8] = [
+pub(crate) const BESIDES: [&str; 9] = [
+    "rollouts --store redb",
     "memory --store redb",
     "flash --store redb",
     "reopen --store redb",
@@ -157,7 +162,7 @@ pub(crate) fn run(
 pub(crate) type Measure = fn(&Options) -> anyhow::Result<Section>;
 
 /// Every measurement, by the name of its command.
-pub(crate) const MEASUREMENTS: [(&str, Measure); 15] = [
+pub(crate) const MEASUREMENTS: [(&str, Measure); 17] = [
     ("commits", commits::measure),
     ("merge", merge::measure),
     ("compare", compare::measure),
@@ -168,6 +173,8 @@ pub(crate) const MEASUREMENTS: [(&str, Measure); 15] = [
     ("hello", hello::measure),
     ("swarm", swarm::measure),
     ("watchers", swarm::watchers::measure),
+    ("rollouts", swarm::rollouts::measure),
+    ("page", swarm::page::measure),
     ("resolve", resolve::measure),
     ("replay", replay::measure),
     ("flash", flash::measure),
@@ -188,6 +195,8 @@ impl What {
             Self::Hello => "hello",
             Self::Swarm => "swarm",
             Self::Watchers => "watchers",
+            Self::Rollouts => "rollouts",
+            Self::Page => "page",
             Self::Resolve => "resolve",
             Self::Replay => "replay",
             Self::Flash => "flash",
@@ -226,7 +235,7 @@ mod tests {
         for command in BESIDES.into_iter().chain(BESIDES_QUICK) {
             assert!(matches!(
                 parsed(command).what,
-                What::Memory | What::Flash | What::Reopen | What::Soak(_) | What::Fleet(_)
+                What::Rollouts | What::Memory | What::Flash | What::Reopen | What::Soak(_) | What::Fleet(_)
             ));
         }
         assert_eq!(parsed("soak --store redb").options.section("soak"), "soak-redb");

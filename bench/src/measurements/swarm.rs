@@ -8,7 +8,9 @@ mod arrivals;
 mod bad;
 mod edge;
 mod edges;
+pub(crate) mod page;
 pub(crate) mod parts;
+pub(crate) mod rollouts;
 pub(crate) mod watchers;
 
 use std::path::Path;

@@ -30,7 +30,11 @@ impl Process {
     /// Starts this program in another role. The child writes its errors to the standard error of this process.
     pub(crate) fn start(arguments: &[&str], dir: &Path) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("child").args(arguments).arg(dir);
+        Self::of(command.arg("child").args(arguments).arg(dir))
+    }
+
+    /// Starts any program that answers lines with JSON.
+    pub(crate) fn of(command: &mut Command) -> anyhow::Result<Self> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("starting a child process")?;
         let stdin = child.stdin.take().context("a pipe to the child")?;

@@ -25,7 +25,10 @@ impl Operator {
     }
 
     pub(crate) async fn create(&self, plural: &str, name: &str, spec: Value) -> anyhow::Result<Value> {
-        let resource = json!({"metadata": {"name": name}, "spec": spec});
+        self.post(plural, json!({"metadata": {"name": name}, "spec": spec})).await
+    }
+
+    pub(crate) async fn post(&self, plural: &str, resource: Value) -> anyhow::Result<Value> {
         Ok(self.client.json(Ask::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource)).await?)
     }
 

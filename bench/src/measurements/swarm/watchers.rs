@@ -48,7 +48,7 @@ async fn run(section: &mut Section, options: &Options, connected: usize) -> anyh
     let sites = 2 * connected;
     let hub_dir = options.scratch()?;
     let edge_dir = options.edge_scratch()?;
-    let (hub, mut edges) = fleet(connected, hub_dir.path(), edge_dir.path()).await?;
+    let (hub, mut edges) = fleet(connected, sites, hub_dir.path(), edge_dir.path()).await?;
     let operator = Operator::at(hub_dir.path())?;
     let events = Arc::new(AtomicU64::new(0));
     let mut watchers = watch(&operator, &events).await?;
@@ -89,15 +89,23 @@ async fn run(section: &mut Section, options: &Options, connected: usize) -> anyh
     hub.stop().await
 }
 
-/// Makes a hub with connected sites, as many others, and a profile that selects all.
-async fn fleet(connected: usize, hub_dir: &Path, edge_dir: &Path) -> anyhow::Result<(Hub, Edges)> {
+/// Makes a hub with sites, of which some are connected, and a profile that selects all.
+pub(super) async fn fleet(
+    connected: usize,
+    sites: usize,
+    hub_dir: &Path,
+    edge_dir: &Path,
+) -> anyhow::Result<(Hub, Edges)> {
     let mut hub = Hub::start(hub_dir).await?;
     let operator = Operator::at(hub_dir)?;
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"pos": {"replicas": 2}}});
     operator.create("profiles", "base", spec).await?;
     let mut edges = Edges::new(join(&mut hub, connected, edge_dir).await?)?;
-    for number in connected..2 * connected {
-        operator.create("sites", &site(number), json!({})).await?;
+    for number in connected..sites {
+        let labels = json!({"class": "store", "lane": (number % 7).to_string()});
+        operator
+            .post("sites", json!({"metadata": {"name": site(number), "labels": labels}, "spec": {}}))
+            .await?;
     }
     // The memory of joining is no part of the measurement.
     hub.stop().await?;

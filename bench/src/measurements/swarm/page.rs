@@ -1,0 +1,145 @@
+//! The page for operators in Chromium, at a hub with many sites.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use tokio::process::Command;
+use tokio::time::sleep;
+
+use super::api::Prober;
+use super::edges::Edges;
+use super::watchers::fleet;
+use super::{FILES_BESIDES, KIB, files_suffice};
+use crate::options::Options;
+use crate::report::Section;
+use crate::report::samples::Samples;
+use crate::rig::fleet::{Hub, Process, site};
+use crate::rig::operator::Operator;
+use crate::rig::process::{cpu_seconds, resident};
+
+const SCRIPT: &str = "tests/page/measure.mjs";
+const FILTERS: [&str; 5] = [
+    "search=17",
+    "labelSelector=class%3Dstore,lane%20in%20(1,2)",
+    "problem=unreachable&offset=5000",
+    "profile=base",
+    "labelSelector=!lane",
+];
+const FILTER_EVERY: Duration = Duration::from_millis(50);
+const RAMP: Duration = Duration::from_secs(6);
+const WATCHED_SECONDS: usize = 10;
+
+pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+    let edges = options.edges.unwrap_or(options.size(10, 1_000)).max(1);
+    let about = format!(
+        "a hub with {} sites, of which {edges} reconnect within {} s; headless Chromium through `driftless ui`; all on one machine",
+        10 * edges,
+        RAMP.as_secs()
+    );
+    let mut section = Section::new("page", about);
+    if !Path::new("target/page/node_modules").exists() {
+        eprintln!("skipped: run this in the repository, after .ci/page has installed its tools");
+        return Ok(section);
+    }
+    files_suffice(edges + FILES_BESIDES)?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let [hub_dir, edge_dir] = [options.scratch()?, options.edge_scratch()?];
+        let (mut hub, mut edges) = fleet(edges, 10 * edges, hub_dir.path(), edge_dir.path()).await?;
+        let mut browser =
+            Process::of(Command::new("node").arg(SCRIPT).arg(options.program()?).arg(hub_dir.path()))?;
+        order(&mut browser, "ready").await?;
+        storms(&mut section, &mut browser, (&mut hub, &mut edges), hub_dir.path(), options.rounds()).await?;
+        crowd(&mut section, &mut browser, hub.pid()?, &Operator::at(hub_dir.path())?, options.size(5, 50))
+            .await?;
+        browser.stop().await?;
+        edges.leave().await?;
+        hub.stop().await
+    })?;
+    Ok(section)
+}
+
+/// Opens the page and changes a site in each of several reconnects, while filters are asked for.
+async fn storms(
+    section: &mut Section,
+    browser: &mut Process,
+    (hub, edges): (&mut Hub, &mut Edges),
+    dir: &Path,
+    rounds: usize,
+) -> anyhow::Result<()> {
+    let mut visits = vec![];
+    let mut filters = vec![];
+    for _ in 0..rounds {
+        edges.leave().await?;
+        let prober = Prober::of(
+            dir,
+            FILTERS.map(|filter| format!("/v1/sites?limit=50&{filter}")).into(),
+            FILTER_EVERY,
+        )
+        .await?;
+        visits.push(tokio::try_join!(edges.come(hub, RAMP), order(browser, "visit"))?.1);
+        filters.push(prober.stop().await?);
+    }
+    for (what, field, unit) in [
+        ("first view", "bytes", "B"),
+        ("first view, until drawn", "drawnMs", "ms"),
+        ("a change, until drawn", "changeMs", "ms"),
+    ] {
+        let samples: Option<Samples> = visits.iter().map(|visit| visit[field].as_f64()).collect();
+        section.rounds(what, &samples.context(field)?, unit);
+    }
+    section.spread("a filter, at a client of the API", &filters.iter().collect(), "ms");
+    Ok(())
+}
+
+/// Measures the hub with many open pages.
+async fn crowd(
+    section: &mut Section,
+    browser: &mut Process,
+    pid: u32,
+    operator: &Operator,
+    pages: usize,
+) -> anyhow::Result<()> {
+    let memory = || anyhow::Ok(resident(pid)?.total as f64 / KIB / KIB);
+    section.figure("hub memory before the pages", memory()?, "MiB");
+    let findings = order(browser, &format!("open {pages}")).await?["findings"].take();
+    for (what, changes) in [("an idle fleet", false), ("a change each second", true)] {
+        order(browser, "seen").await?;
+        let begun = Instant::now();
+        let cpu = cpu_seconds(pid)?;
+        for second in 0..WATCHED_SECONDS {
+            if changes {
+                operator
+                    .patch(
+                        &format!("sites/{}", site(second)),
+                        &json!({"metadata": {"labels": {"seen": "yes"}}}),
+                    )
+                    .await?;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        let what = format!("{pages} pages, {what}");
+        section.figure(
+            format!("{what}, hub CPU"),
+            100.0 * (cpu_seconds(pid)? - cpu) / begun.elapsed().as_secs_f64(),
+            "% of a core",
+        );
+        section.figure(format!("{what}, hub memory"), memory()?, "MiB");
+        let seen = order(browser, "seen").await?;
+        section.figure(
+            format!("{what}, requests in {WATCHED_SECONDS} s"),
+            seen["requests"].as_f64().context("requests")?,
+            "",
+        );
+        if seen["errors"] != json!([]) || findings != json!([]) {
+            section.fail(format!("the browser found {} {findings}", seen["errors"]));
+        }
+    }
+    Ok(())
+}
+
+async fn order(browser: &mut Process, line: &str) -> anyhow::Result<Value> {
+    browser.say(line).await?;
+    browser.reply().await
+}

@@ -1,0 +1,267 @@
+//! Rollouts: over whole edges in this process with hubs in their own, and over many more sites in virtual time.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use driftless::api::Backend;
+use driftless::cli::client::Ask;
+use driftless::daemon::{Daemon, EdgeOptions, HubOptions, start_edge, start_hub};
+use driftless_core::resolve::revision;
+use driftless_core::store::StoreEngine;
+use driftless_fleet::rollout::Phase;
+use driftless_fleet::rollout::simulation::Scenario;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::{FILES_BESIDES, JOINS_AT_A_TIME, files_suffice};
+use crate::options::Options;
+use crate::report::Section;
+use crate::rig::ask::{ANY, edge_options};
+use crate::rig::fleet::{Program, site};
+use crate::rig::operator::Operator;
+
+/// Refuses the release `bad`, and leaves a trace of it.
+const HOOK: &str =
+    r#"cd "$DRIFTLESS_CONFIG_DIR"; . ./config.env; [ $CONFIG_RELEASE != bad ] || { : > tried; exit 1; }"#;
+/// Open files of one edge: sockets, store, and the pipes of its command.
+const FILES_PER_EDGE: usize = 12;
+const PATIENCE: Duration = Duration::from_secs(180);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Time in which the hubs learn which edges are connected.
+const CALM: Duration = Duration::from_secs(4);
+
+pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+    let edges = options.edges.unwrap_or(options.size(40, 1_000)).max(40);
+    files_suffice(edges * FILES_PER_EDGE + FILES_BESIDES)?;
+    let about = format!(
+        "{edges} whole edges in one process, with stores, files and a shell command; a tenth is dark; three hubs in processes of their own; waves of 10 %, 50 % and 100 %"
+    );
+    let mut section = Section::new(options.section("rollouts"), about);
+    tokio::runtime::Runtime::new()?.block_on(real(&mut section, options, edges))?;
+    if options.store.is_none() {
+        simulated(&mut section, options.size(1_000, 10_000))?;
+    }
+    Ok(section)
+}
+
+fn simulated(section: &mut Section, sites: usize) -> anyhow::Result<()> {
+    for (budget, phase, at_target) in
+        [(sites * 6 / 1_000, Phase::Undone, 0), (sites * 6 / 100, Phase::Finished, sites)]
+    {
+        let outcome = Scenario::troubled(sites, budget).run(1)?;
+        let what = format!("{sites} simulated sites, {budget} may fail");
+        for (name, count) in [
+            ("most failed sites with which a hub went on", outcome.failed_before_step),
+            ("failed sites of both regions", outcome.failed),
+            ("moves", outcome.steps as usize),
+            ("sites at the target in the end", outcome.at_target),
+        ] {
+            section.figure(format!("{what}, {name}"), count as f64, "");
+        }
+        if outcome.failed_before_step > budget
+            || outcome.phases != [phase; 2]
+            || outcome.at_target != at_target
+        {
+            section.fail(format!("{what}: {outcome:?}"));
+        }
+    }
+    Ok(())
+}
+
+async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow::Result<()> {
+    let dirs = [options.scratch()?, options.edge_scratch()?];
+    let mut fleet = Fleet::start(options, dirs.each_ref().map(|dir| dir.path().to_owned())).await?;
+    fleet.add(0..count).await?;
+    fleet.runs("first").await?;
+    fleet.counted(count).await?;
+    fleet.remove(count / 10).await?;
+
+    let begun = fleet.roll_out(0, "calm").await?;
+    fleet.runs("calm").await?;
+    section.figure("a good change, until all reachable edges run it", begun.elapsed().as_secs_f64(), "s");
+    fleet.shows("calm", |progress| progress["phase"] == "Finished").await?;
+
+    let begun = fleet.roll_out(0, "bad").await?;
+    let is_back = |sites: &Value| sites["updating"] == 0 && sites["failed"] == 0 && sites["updated"] != 0;
+    fleet.shows("bad", |progress| progress["phase"] == "Undone" && is_back(&progress["sites"])).await?;
+    section.figure(
+        "a bad change, from its start until its sites are back",
+        begun.elapsed().as_secs_f64(),
+        "s",
+    );
+    sleep(CALM).await;
+    let tried =
+        (0..count).filter(|number| fleet.edge_dir.join(site(*number)).join("files/tried").exists()).count();
+    section.figure("a bad change, edges that tried it", tried as f64, "");
+    ensure!(tried <= count.div_ceil(10), "the bad change left the first wave");
+
+    let churn = count / 40;
+    for (hub, release, what) in
+        [(2, "second", "a coordinator without edges"), (1, "third", "a coordinator with half of the edges")]
+    {
+        let begun = fleet.roll_out(hub, release).await?;
+        fleet.shows(release, |progress| progress["wave"] != "").await?;
+        // Dropping a program kills it with SIGKILL.
+        fleet.hubs.truncate(hub);
+        fleet
+            .operator()
+            .patch(&format!("rollouts/{release}"), &json!({"spec": {"coordinator": "hub-0"}}))
+            .await?;
+        fleet.remove(churn).await?;
+        fleet.add(count + hub * churn..count + (hub + 1) * churn).await?;
+        fleet.runs(release).await?;
+        section.figure(
+            format!("a good change, {} edges join or leave, {what} is killed", 2 * churn),
+            begun.elapsed().as_secs_f64(),
+            "s",
+        );
+        fleet.shows(release, |progress| progress["phase"] == "Finished").await?;
+    }
+    let dark = std::mem::take(&mut fleet.dark);
+    fleet.add(dark.into_iter()).await?;
+    fleet.runs("third").await?;
+    section.figure(
+        "edges that run the last change after the dark ones returned",
+        fleet.edges.len() as f64,
+        "",
+    );
+    fleet.remove(fleet.edges.len()).await
+}
+
+struct Hub {
+    _program: Program,
+    operator: Operator,
+    quic: String,
+}
+
+struct Fleet {
+    hubs: Vec<Hub>,
+    edges: Vec<(usize, Daemon)>,
+    /// The numbers of the edges that were stopped.
+    dark: Vec<usize>,
+    edge_dir: PathBuf,
+    store: Option<StoreEngine>,
+}
+
+impl Fleet {
+    async fn start(options: &Options, [hub_dir, edge_dir]: [PathBuf; 2]) -> anyhow::Result<Self> {
+        let mut fleet = Self { hubs: vec![], edges: vec![], dark: vec![], edge_dir, store: options.store };
+        for number in 0..3 {
+            let name = format!("hub-{number}");
+            let dir = hub_dir.join(&name);
+            let join = if number == 0 { None } else { Some(fleet.token(0, json!({"role": "hub"})).await?) };
+            let first = start_hub(HubOptions {
+                name: Some(name),
+                listen: ANY,
+                api: ANY,
+                join,
+                ..HubOptions::new(&dir)
+            })
+            .await?;
+            first.stop().await?;
+            let quic = std::net::UdpSocket::bind(ANY)?.local_addr()?;
+            let program = Program::start(&options.program()?, "hub", &dir, quic).await?;
+            fleet.hubs.push(Hub { _program: program, operator: Operator::at(&dir)?, quic: quic.to_string() });
+        }
+        let mut spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"release": "first"}});
+        spec["revision"] = json!(revision(&spec));
+        fleet.operator().create("profiles", "base", spec).await?;
+        sleep(CALM).await;
+        Ok(fleet)
+    }
+
+    fn operator(&self) -> &Operator {
+        &self.hubs[0].operator
+    }
+
+    async fn token(&self, hub: usize, request: Value) -> anyhow::Result<String> {
+        let minted =
+            self.hubs[hub].operator.client.json(Ask::send("POST".parse()?, "/v1/tokens", &request)).await?;
+        Ok(minted["token"].as_str().context("a token")?.to_owned())
+    }
+
+    /// Starts edges. Half of them prefer each of the first two hubs.
+    async fn add(&mut self, numbers: impl Iterator<Item = usize>) -> anyhow::Result<()> {
+        let mut starting = JoinSet::new();
+        for number in numbers {
+            if starting.len() == JOINS_AT_A_TIME {
+                self.edges.push(starting.join_next().await.context("some are starting")???);
+            }
+            let mut hubs: Vec<String> = self.hubs.iter().take(2).map(|hub| hub.quic.clone()).collect();
+            let own = number % hubs.len();
+            hubs.rotate_left(own);
+            let token = self.token(own, json!({"role": "edge", "site": site(number)})).await?;
+            let dir = self.edge_dir.join(site(number));
+            let options = EdgeOptions {
+                store: self.store,
+                render: Some(dir.join("files")),
+                on_change: Some(HOOK.to_owned()),
+                ..edge_options(&dir, Some(token), hubs)
+            };
+            starting.spawn(async move { anyhow::Ok((number, start_edge(options).await?)) });
+        }
+        for started in starting.join_all().await {
+            self.edges.push(started?);
+        }
+        Ok(())
+    }
+
+    async fn remove(&mut self, count: usize) -> anyhow::Result<()> {
+        let mut stopping = JoinSet::new();
+        for (number, edge) in self.edges.drain(..count) {
+            self.dark.push(number);
+            stopping.spawn(edge.stop());
+        }
+        Ok(stopping.join_all().await.into_iter().collect::<Result<(), _>>()?)
+    }
+
+    /// Edits the pinned profile at a hub, and starts a rollout there. Returns the time of the edit.
+    async fn roll_out(&self, hub: usize, release: &str) -> anyhow::Result<Instant> {
+        sleep(CALM).await;
+        let begun = Instant::now();
+        let operator = &self.hubs[hub].operator;
+        operator.patch("profiles/base", &json!({"spec": {"values": {"release": release}}})).await?;
+        let waves =
+            [10, 50, 100].map(|share| json!({"name": format!("to-{share}"), "upTo": format!("{share}%")}));
+        let spec = json!({"subject": {"kind": "Profile", "name": "base"}, "coordinator": format!("hub-{hub}"), "waves": waves, "onFailure": "Rollback"});
+        operator.create("rollouts", release, spec).await?;
+        Ok(begun)
+    }
+
+    /// Waits until each running edge has this release as its active configuration.
+    async fn runs(&self, release: &str) -> anyhow::Result<()> {
+        for (number, edge) in &self.edges {
+            let mut active = Backend::active(edge.runtime()).context("an edge has a configuration")?;
+            let arrived = active.wait_for(|active| {
+                active.as_ref().is_some_and(|active| active["values"]["release"] == release)
+            });
+            tokio::time::timeout(PATIENCE, arrived)
+                .await
+                .with_context(|| format!("{} does not run {release}", site(*number)))??;
+        }
+        Ok(())
+    }
+
+    /// Waits until the first hub has the reports of all sites.
+    async fn counted(&self, sites: usize) -> anyhow::Result<()> {
+        self.answers("/v1/status", |status| status["drift"]["Compliant"] == sites).await
+    }
+
+    async fn shows(&self, rollout: &str, is_so: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+        self.answers(&format!("/v1/rollouts/default/{rollout}"), is_so).await
+    }
+
+    async fn answers(&self, path: &str, is_so: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        loop {
+            let answer = self.operator().client.json(Ask::get(path)).await;
+            if answer.as_ref().is_ok_and(&is_so) {
+                return Ok(());
+            }
+            ensure!(begun.elapsed() < PATIENCE, "{path} still answers {answer:?}");
+            sleep(LOOK_EVERY).await;
+        }
+    }
+}
