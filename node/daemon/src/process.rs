@@ -1,4 +1,6 @@
-//! A daemon as a process: the line `ready`, signals, and standard input.
+//! A daemon as a process: the line `ready`, messages to systemd, signals, and standard input.
+
+mod notify;
 
 use std::io::Write as _;
 
@@ -52,12 +54,14 @@ async fn serve(daemon: Daemon, exit_with_stdin: bool) -> Result<(), DaemonError>
     let ready = format!("ready api={} quic={} node={name}\n", daemon.api_url(), daemon.quic_address());
     // A single write keeps the line whole. The node also serves if standard error is closed.
     let _ = std::io::stderr().write_all(ready.as_bytes());
+    notify::send(&format!("READY=1\nSTATUS={ready}"));
     let ended = tokio::select! {
         _ = terminate.recv() => false,
         _ = interrupt.recv() => false,
         () = stdin_ended(), if exit_with_stdin => false,
         () = daemon.ended() => true,
     };
+    notify::send("STOPPING=1\nSTATUS=stopping\n");
     let stopped = daemon.stop().await;
     if ended {
         stopped.and(Err(DaemonError::Stopped("its store failed; see the log".to_owned())))

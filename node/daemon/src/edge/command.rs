@@ -78,6 +78,8 @@ pub(super) async fn run(order: Order<'_>) -> Result<Finished, CommandError> {
         .envs(environment.iter().copied())
         // The settings are for this process, and another Rust program with jemalloc would use them too.
         .env_remove(heap::SETTINGS)
+        // Only the node tells systemd about the state of the service.
+        .env_remove("NOTIFY_SOCKET")
         .stdin(stdin.map_or_else(Stdio::null, Stdio::from))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
