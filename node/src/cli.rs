@@ -35,10 +35,14 @@ use clap::{Arg, CommandFactory as _, FromArgMatches as _};
 
 use crate::telemetry;
 use args::{Cli, Command};
+use commands::operations::completion::live;
 use failure::Failure;
 
 /// Parses the arguments, runs the command, and returns its exit code to the shell.
 pub fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|word| word == live::REQUEST) {
+        return complete().map_or_else(report, |()| ExitCode::SUCCESS);
+    }
     let cli = match parse() {
         Ok(cli) => cli,
         Err(error) => return not_understood(&error),
@@ -66,6 +70,16 @@ pub fn main() -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(failure) => report(failure),
     }
+}
+
+/// Answers a completion script. Its words are an unfinished command, which the usual parser would refuse.
+fn complete() -> Result<(), Failure> {
+    let words = std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()).collect();
+    let runtime = runtime(false).map_err(|source| Failure::io("start", "the program's threads", source))?;
+    let outcome = runtime.block_on(Box::pin(live::run(command(), words)));
+    // A pending look-up of a host's name must not block the shell.
+    runtime.shutdown_background();
+    outcome
 }
 
 fn parse() -> Result<Cli, clap::Error> {

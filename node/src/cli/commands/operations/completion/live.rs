@@ -1,0 +1,123 @@
+//! Completes kinds and names for the scripts of the shells.
+//!
+//! The script passes the words up to the cursor. Options among them choose the node, as they do for the command.
+
+use std::time::Duration;
+
+use clap::{Command, FromArgMatches as _};
+use driftless_api::SERVED;
+
+use crate::cli::arguments::Global;
+use crate::cli::client::context::Session;
+use crate::cli::client::resource_names::Resource;
+use crate::cli::failure::Failure;
+use crate::cli::output::print;
+
+/// The first argument of a script's request.
+pub(in crate::cli) const REQUEST: &str = "__complete";
+
+/// Prints the words that may replace the last of `words`, one on each line.
+pub(in crate::cli) async fn run(command: Command, mut words: Vec<String>) -> Result<(), Failure> {
+    let Some(current) = words.pop().filter(|word| !word.starts_with('-')) else { return Ok(()) };
+    let Some(place) = Place::after(command, words) else { return Ok(()) };
+    let Some(wanted) = place.wanted() else { return Ok(()) };
+    let mut found = match (wanted, current.split_once('/')) {
+        (_, Some((kind, _))) => place.names(kind, &format!("{kind}/")).await?,
+        (Wanted::Name(kind), None) => place.names(kind, "").await?,
+        (Wanted::Kind, None) => SERVED.iter().map(|served| served.plural.to_owned()).collect(),
+        (Wanted::KindAndName, None) => SERVED.iter().map(|served| format!("{}/", served.singular)).collect(),
+    };
+    found.extend(place.subcommands);
+    // A shell puts these words into its command line unquoted, so a node must not send it syntax.
+    let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "-._/".contains(c));
+    found.retain(|word| word.starts_with(&current) && is_plain(word));
+    found.sort();
+    print::out(&found.into_iter().map(|word| word + "\n").collect::<String>())
+}
+
+/// The sort of word that an argument takes.
+enum Wanted<'a> {
+    Kind,
+    KindAndName,
+    /// A name of this kind.
+    Name(&'a str),
+}
+
+/// The place of the cursor in a command.
+struct Place {
+    global: Global,
+    /// The command's first word, such as `override`.
+    verb: String,
+    /// The id of the argument at the cursor.
+    argument: String,
+    /// The first value of that argument, if it comes before the cursor.
+    first: Option<String>,
+    /// Commands that may stand there instead.
+    subcommands: Vec<String>,
+}
+
+impl Place {
+    /// Finds the argument that takes the word after `words`.
+    fn after(command: Command, words: Vec<String>) -> Option<Self> {
+        let line = ["driftless".to_owned()].into_iter().chain(words.into_iter().map(with_home));
+        let mut root = command.ignore_errors(true);
+        let all = root.try_get_matches_from_mut(line.chain([CURSOR.to_owned()])).ok()?;
+        let (mut command, mut matches) = (&root, &all);
+        while let Some((name, inner)) = matches.subcommand() {
+            (command, matches) = (command.find_subcommand(name)?, inner);
+        }
+        let values = |arg: &clap::Arg| matches.get_raw(arg.get_id().as_str()).into_iter().flatten();
+        let argument = command.get_arguments().find(|arg| values(arg).any(|value| value == CURSOR))?;
+        let first = values(argument).next().filter(|value| *value != CURSOR);
+        let subcommands = command.get_subcommands().filter(|_| argument.is_positional() && first.is_none());
+        Some(Self {
+            global: Global::from_arg_matches(&all).ok()?,
+            verb: all.subcommand_name().unwrap_or_default().to_owned(),
+            argument: argument.get_id().to_string(),
+            first: first.map(|value| value.to_string_lossy().into_owned()),
+            subcommands: subcommands.map(|command| command.get_name().to_owned()).collect(),
+        })
+    }
+
+    fn wanted(&self) -> Option<Wanted<'_>> {
+        Some(match (self.verb.as_str(), self.argument.as_str()) {
+            (_, kind @ ("namespace" | "site" | "profile" | "rollout"))
+            | (kind @ ("override" | "site"), "name" | "names")
+            | ("revoke", kind @ "hub") => Wanted::Name(kind),
+            ("explain", "path") => Wanted::Kind,
+            ("conflicts", "name") | ("rollout", "subject") | ("trace", "change") => Wanted::KindAndName,
+            (_, "names" | "words") => match &self.first {
+                None => Wanted::Kind,
+                Some(first) if first.contains('/') => Wanted::KindAndName,
+                Some(kind) => Wanted::Name(kind),
+            },
+            _ => return None,
+        })
+    }
+
+    /// Asks the node for the names of a kind, and puts `prefix` before each.
+    async fn names(&self, kind: &str, prefix: &str) -> Result<Vec<String>, Failure> {
+        let resource = Resource::parse(kind)?;
+        let session = Session::open(&self.global)?;
+        let path = resource.path(Some(&session.namespace), None);
+        // The rows of a table carry only metadata, however large the resources are.
+        let table = tokio::time::timeout(ANSWER_TIMEOUT, session.list(&path, true)).await;
+        let table = table.map_err(|late| Failure::io("list", resource.plural, late.into()))??;
+        let rows = table["rows"].as_array().into_iter().flatten();
+        let names = rows.filter_map(|row| row["object"]["metadata"]["name"].as_str());
+        Ok(names.map(|name| format!("{prefix}{name}")).collect())
+    }
+}
+
+/// Expands `~/`, which a shell leaves alone while it completes.
+fn with_home(word: String) -> String {
+    match (word.strip_prefix("~/"), std::env::var("HOME")) {
+        (Some(rest), Ok(home)) => format!("{home}/{rest}"),
+        _ => word,
+    }
+}
+
+/// Stands for the unfinished word while the line is parsed.
+const CURSOR: &str = "word-at-the-cursor";
+/// Longest time that a shell waits for the node. After it, the shell gets no names.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
