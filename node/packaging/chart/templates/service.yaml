@@ -1,0 +1,12 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name | quote }}
+  labels: {{- include "driftless.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{- include "driftless.labels" . | nindent 4 }}
+  ports:
+    - {name: quic, port: 7420, targetPort: quic, protocol: UDP}
+    - {name: api, port: 7421, targetPort: api, protocol: TCP}

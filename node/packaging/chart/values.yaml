@@ -1,0 +1,39 @@
+# A release is one node: a hub or an edge.
+role: hub
+
+image:
+  # Required: where you pushed the image.
+  repository: ""
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# A Secret with a join token under the key `token`. A hub without one creates a fleet.
+joinSecret: ""
+
+# Settings of the node, as in its TOML file: {region: eu, advertise: [hub-eu.example:7420]}
+settings: {}
+
+storage:
+  size: 10Gi
+  className: ""
+
+# The Service has the release's name, and serves QUIC and the API.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# The pod gets a token for Kubernetes only if you name an account.
+serviceAccountName: ""
+# This must be longer than on-change-timeout.
+terminationGracePeriodSeconds: 90
+resources:
+  requests: {cpu: 50m, memory: 128Mi}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
+# Further volumes, such as scripts or a shared render directory.
+volumes: []
+volumeMounts: []
