@@ -13,6 +13,7 @@ mod keys;
 mod links;
 mod machines;
 mod operating;
+mod packages;
 mod released_items;
 mod rig;
 mod simulation;

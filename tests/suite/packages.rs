@@ -1,0 +1,58 @@
+//! Builds each package from the binary under test, and uses it as an operator does.
+
+mod chart;
+#[cfg(target_os = "linux")]
+mod notify;
+mod shells;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use driftless_core::testing::skipped;
+
+use crate::rig::{Outcome, driftless};
+
+#[test]
+fn the_package_installs_starts_upgrades_and_leaves_only_data_on_a_clean_debian() {
+    if has(&["dpkg-shlibdeps", "debootstrap", "systemd-nspawn"]) && may_isolate() {
+        assert!(isolated("debian.sh").stdout.contains("only the data is left"));
+    }
+}
+
+#[test]
+fn the_image_runs_a_hub_and_an_edge_without_root() {
+    if has(&["buildah", "ip"]) && may_isolate() {
+        assert!(isolated("image.sh").stdout.contains("site.driftless.dev/store-17"));
+    }
+}
+
+/// Runs a script of these tests. Its mounts and processes end with it.
+fn isolated(script: &str) -> Outcome {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new("unshare");
+    command.args(["--mount-proc", "--pid", "--kill-child", "bash"]);
+    command.arg(root().join("tests/suite/packages").join(script)).arg(root());
+    command.arg(driftless().canonicalize().unwrap()).current_dir(&dir);
+    Outcome::of_command(&mut command, "").ok()
+}
+
+/// Returns whether all programs are installed, and reports the test as skipped otherwise.
+fn has(programs: &[&str]) -> bool {
+    programs.iter().all(|program| succeeds(program, &format!("command -v {program}")))
+}
+
+fn may_isolate() -> bool {
+    succeeds("mount", "unshare --mount mount -t tmpfs tmpfs /mnt") && succeeds("netns", "unshare --net true")
+}
+
+fn succeeds(need: &str, probe: &str) -> bool {
+    let is_there = Outcome::of_command(Command::new("sh").args(["-c", probe]), "").code == 0;
+    if !is_there {
+        skipped(need, &format!("`{probe}` fails"));
+    }
+    is_there
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
+}

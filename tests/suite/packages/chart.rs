@@ -1,0 +1,72 @@
+//! Renders the Helm chart, and starts real nodes with the settings of its pods.
+
+use std::process::{Child, Command, Stdio};
+
+use serde_json::Value;
+
+use super::{has, root};
+use crate::rig::{Fleet, Outcome, driftless, until, without_settings};
+
+#[test]
+fn the_pods_of_the_chart_join_a_fleet() {
+    if !has(&["helm"]) {
+        return;
+    }
+    let fleet = Fleet::new();
+    for (role, token, settings, joined) in [
+        ("hub", "--region=us", "settings.region=us,settings.advertise={127.0.0.1:0}", "hub/one"),
+        ("edge", "--site=store-17", "settings.rate-limit=2000000", "site/store-17"),
+    ] {
+        let values = format!("image.repository=driftless,role={role},joinSecret=join,{settings}");
+        helm(&["lint", "--strict"], &values).ok();
+        let rendered = helm(&["template", "one", "--show-only=templates/statefulset.yaml"], &values).ok();
+        let documents = driftless::cli::yaml::parse("chart", rendered.stdout.as_bytes()).unwrap();
+        let container = &documents[0].value["spec"]["template"]["spec"]["containers"][0];
+        let pod = tempfile::tempdir().unwrap();
+        let secret = pod.path().join("etc/driftless/join");
+        std::fs::create_dir_all(&secret).unwrap();
+        std::fs::copy(fleet.token(&["--role", role, token]), secret.join("token")).unwrap();
+        let mut node = start(container, pod.path().to_str().unwrap());
+        until("the fleet knows the pod", || fleet.cli("hub-eu", &["get", joined]).code == 0);
+        let probe = container["readinessProbe"]["httpGet"]["path"].as_str().unwrap();
+        let data_dir = pod.path().join("var/lib/driftless/node");
+        until("the pod is ready", || Outcome::of(&data_dir, &["get", "--raw", probe], "").code == 0);
+        drop(node.stdin.take());
+        assert!(node.wait().unwrap().success());
+    }
+}
+
+#[test]
+fn the_chart_refuses_values_that_cannot_work() {
+    if !has(&["helm"]) {
+        return;
+    }
+    for (values, word) in [
+        ("role=hub", "image.repository"),
+        ("image.repository=driftless,role=relay", "role"),
+        ("image.repository=driftless,role=edge", "joinSecret"),
+        ("image.repository=driftless,settings.regoin=eu", "regoin"),
+    ] {
+        helm(&["template"], values).refused(1, &[word]);
+    }
+    let version = format!("\"driftless:{}\"", env!("CARGO_PKG_VERSION"));
+    assert!(helm(&["template"], "image.repository=driftless").ok().stdout.contains(&version));
+}
+
+fn helm(arguments: &[&str], values: &str) -> Outcome {
+    let chart = root().join("node/packaging/chart");
+    Outcome::of_command(Command::new("helm").args(arguments).arg(chart).args(["--set", values]), "")
+}
+
+/// Starts a container's command on free ports, with its paths below `pod`.
+fn start(container: &Value, pod: &str) -> Child {
+    let mut command = Command::new(driftless());
+    without_settings(&mut command);
+    command.args(container["args"].as_array().unwrap().iter().map(|word| word.as_str().unwrap()));
+    for variable in container["env"].as_array().unwrap() {
+        let value = variable["value"].as_str().unwrap().replacen('/', &format!("{pod}/"), 1);
+        command.env(variable["name"].as_str().unwrap(), value);
+    }
+    command.args(["--listen=127.0.0.1:0", "--api=127.0.0.1:0", "--exit-with-stdin"]).env("RUST_LOG", "error");
+    command.stdin(Stdio::piped()).spawn().unwrap()
+}
