@@ -414,8 +414,8 @@ async fn nothing_is_written_when_nothing_is_new() {
     store.put(Kind::Profile, "plants", json!({"spec": spec})).await;
     // A third change that has an effect proves that the edge has examined the first two.
     store.profile(5).await;
-    edge.runs(5).await;
-    store.says(|status| status["active"]["configHash"] == status["desired"]["configHash"]).await;
+    let active = edge.runs(5).await;
+    store.says(|status| status["active"]["configHash"] == active["configHash"]).await;
     let document = Document::new(Kind::SiteStatus, "acme", "store-17").unwrap();
     let rows = read(&*store.bench, move |held| held.history(&document)).await.unwrap().unwrap();
     let later = rows.iter().filter(|row| row.position > before).count();
