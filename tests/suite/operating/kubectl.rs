@@ -174,10 +174,13 @@ async fn a_cut_off_edge_serves_the_verbs_of_a_day() {
             command.arg("--cache-dir").arg(fleet.path(&format!("cache-{number}")));
             Outcome::of_command(command.args(line.split(' ')), "")
         };
+        // Before 1.27, `explain` reads definitions in OpenAPI 2, which nodes leave out.
+        if run("explain --help").ok().stdout.contains("plaintext-openapiv2") {
+            assert!(run("explain site.spec").ok().stdout.contains("hold"));
+        }
         for (line, expected) in [
             ("get sites", "store-01"),
             ("describe profile store-base", "2.3.1"),
-            ("explain site.spec", "hold"),
             ("get events", "store-base"),
             (&format!("apply -f {machine}"), "created"),
             (&format!("apply --server-side -f {local}"), "applied"),
