@@ -204,6 +204,7 @@ test("three clicks show the reach of an edit, and the limit holds", async () => 
   await preview("Ahoi");
   await press("Roll out in waves");
   await sees("1 of 6 sites updated");
+  await page.locator("code", { hasText: "rollout promote" }).waitFor();
   await looksRight("rollout");
   await press(/^Undo rollout/);
   await press("Undo");

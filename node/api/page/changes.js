@@ -111,7 +111,7 @@ export const change = (event) => [
         "Sites",
         row(
           meter(counts.durable, counts.interested, "hold it"),
-          meter(counts.applied, counts.interested, "are up to date"),
+          meter(counts.applied, counts.interested, "run what they should"),
         ),
         row(
           trace.reasons.map((/** @type {Answer} */ found) =>
@@ -158,6 +158,7 @@ async function takeBack({ event, kind, name, namespace }) {
   const notes = [
     !plan.after && h("p", {}, `This deletes ${kind.toLowerCase()}/${name}.`),
     plan.before?.spec?.revision &&
+      plan.before.spec.revision === plan.after?.spec?.revision &&
       h(
         "p",
         { class: "warn" },

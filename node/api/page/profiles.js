@@ -45,7 +45,7 @@ export const profiles = () => [
             spec.revision && small(`pinned to ${spec.revision}`),
             small(spec.lifecycle),
           ],
-          Sites: ({ status }) => meter(status.applied, status.matched, "sites up to date"),
+          Sites: ({ status }) => meter(status.applied, status.matched, "sites run what they should"),
           ...(mayOperate() && {
             Action: ({ metadata }) => button("Edit", () => edit(metadata.name), metadata.name),
           }),

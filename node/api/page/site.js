@@ -5,7 +5,6 @@ import { dialog, field, nested } from "./dialogs.js";
 import {
   badge,
   button,
-  difference,
   filter,
   h,
   live,
@@ -44,7 +43,7 @@ export function site(name) {
 }
 
 /** @param {Answer} details */
-function state({ name, labels: own, spec, status, links }) {
+function state({ name, labels: own, spec, status, links, drift }) {
   const { active, desired, presence } = status;
   /** @type {Answer[]} */
   const running = active?.profiles ?? [];
@@ -104,6 +103,17 @@ function state({ name, labels: own, spec, status, links }) {
         Reason: (condition) => condition.message || condition.reason,
       }),
     ),
+    drift.length > 0 &&
+      section(
+        "Drift",
+        table(drift, {
+          Where: (item) => [item.path, small(item.source)],
+          Desired: (item) => item.path && !item.truncated && value(item.desired),
+          Observed: (item) =>
+            item.path && !item.truncated && h("span", { class: "bad" }, value(item.observed)),
+          Since: (item) => when(item.firstSeen),
+        }),
+      ),
   ];
 }
 
@@ -185,22 +195,13 @@ async function values(name, known) {
 }
 
 /** @param {string} name @param {Answer} details */
-function belongings(name, { overrides, drift, machines, machinesTotal }) {
+function belongings(name, { overrides, machines, machinesTotal }) {
   /** @param {Answer} override */
   const mayEnd = (override) =>
     session()?.mayWrite &&
     override.name.startsWith(`${name}.`) &&
     (override.name === `${name}.local`) !== mayOperate();
   return [
-    drift.length > 0 &&
-      section(
-        "Drift",
-        table(drift, {
-          Where: (item) => [item.path, small(item.source)],
-          Difference: (item) => item.path && difference(item.desired, item.observed),
-          Since: (item) => when(item.firstSeen),
-        }),
-      ),
     section(
       "Exceptions",
       table(

@@ -2,7 +2,21 @@
 
 import { ask, at, href, mayOperate, namespace, patch, read, resource, session } from "./api.js";
 import { dialog, field } from "./dialogs.js";
-import { badge, button, count, h, live, meter, named, row, section, small, table, writer } from "./dom.js";
+import {
+  badge,
+  button,
+  count,
+  h,
+  live,
+  meter,
+  named,
+  row,
+  section,
+  small,
+  table,
+  when,
+  writer,
+} from "./dom.js";
 import { PROBLEMS, tile } from "./sites.js";
 
 /** @import {Answer} from "./api.js" */
@@ -45,8 +59,11 @@ async function activity() {
           State: ({ phase, wave, waiting, notes }) => [
             badge(phase, phase === "Running" ? "good" : "warn"),
             wave,
-            small(waiting?.message),
-            small(notes.join("; ")),
+            small(
+              withCode(waiting?.message),
+              waiting?.leftMs > 0 && ` until ${when(Date.now() + waiting.leftMs)}`,
+            ),
+            small(withCode(notes.join("; "))),
           ],
           Progress: ({ sites }) => [
             meter(sites.updated, sites.total, "sites updated"),
@@ -64,13 +81,17 @@ async function activity() {
         {
           Change: writer,
           Of: ({ kind, name }) => named(kind, name),
-          Progress: ({ applied, interested }) => meter(applied, interested, "sites up to date"),
+          Progress: ({ applied, interested }) => meter(applied, interested, "sites run what they should"),
         },
         "Nothing has changed lately.",
       ),
     ),
   ];
 }
+
+/** The node puts commands between backticks. */
+const withCode = (text = "") =>
+  text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 
 /** @param {Answer} rollout */
 function steering({ name, phase, wave }) {
