@@ -52,9 +52,17 @@ impl Bench {
         self.positions.send_replace(held.position());
     }
 
+    /// Makes a hub with this empty store.
+    pub fn with_store(store: Box<dyn Store>) -> Self {
+        Self::open(authority(), store)
+    }
+
     fn with_key(key: SigningKey) -> Self {
+        Self::open(key, Box::new(MemoryStore::default()))
+    }
+
+    fn open(key: SigningKey, store: Box<dyn Store>) -> Self {
         let fleet = FleetId(authority().verifying_key().to_bytes());
-        let store: Box<dyn Store> = Box::new(MemoryStore::default());
         let config = Config { fleet, key, boot: Boot([1; 16]) };
         let held = Replica::open(store, config).expect("an empty store opens");
         let local = Local {

@@ -3,6 +3,7 @@
 
 mod auditing;
 mod clients;
+mod damage;
 mod impacts;
 mod informing;
 mod kubernetes;

@@ -89,7 +89,11 @@ pub(crate) async fn read(
     let site = Some(document.clone()).filter(|document| document.kind() == Kind::Site);
     feed.catch_up(&api, lists::need(&api, site).await).await?;
     let object = feed.changes().object(&Name::of(&document)).cloned();
-    let object = object.ok_or_else(|| StatusError::not_found(target.named(&name)))?;
+    let Some(object) = object else {
+        // The feed also lacks a damaged document, which must not count as deleted.
+        api.read(move |held| held.get(&document)).await?.map_err(StatusError::internal)?;
+        return Err(StatusError::not_found(target.named(&name)));
+    };
     Ok(lists::one(&api, &feed, &object, &query, request::wants_table(&headers)))
 }
 

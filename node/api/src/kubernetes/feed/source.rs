@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::object::{Name, State, Written};
 use super::{Feed, Need, Reached};
 use crate::Api;
-use crate::documents::{DOCUMENTS_PER_READ, views};
+use crate::documents::DOCUMENTS_PER_READ;
 use crate::fleet::statuses::{Found, Statuses, can_move, is_computed};
 use crate::http::status_error::StatusError;
 use crate::kubernetes::filter::as_it_was;
@@ -103,9 +103,12 @@ impl Source {
                 News::Namespaces(names) => self.show_namespaces(api, feed, names),
                 News::Changed(documents) => self.show(api, feed, documents).await?,
                 News::Every(names) => {
-                    let found = views(api, names).await?;
                     let mut documents: BTreeMap<Document, Option<View>> = known(feed);
-                    documents.extend(found.into_iter().map(|view| (view.document.clone(), Some(view))));
+                    for names in names.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {
+                        names.iter().for_each(|name| drop(documents.remove(name)));
+                        let found = api.read(move |held| readable(held, names)).await?;
+                        documents.extend(found.map_err(StatusError::internal)?);
+                    }
                     self.show(api, feed, documents.into_iter().collect()).await?;
                 }
             }
@@ -219,11 +222,27 @@ fn news(
     let Some(changes) = changes else { return Ok(News::Every(names(kind))) };
     let changed = changes.into_iter().map(|change| change.document);
     let changed: BTreeSet<Document> = changed.filter(|document| document.kind() == kind).collect();
-    let read = |document: Document| {
-        let view = held.get(&document)?;
-        Ok((document, view))
-    };
-    changed.into_iter().map(read).collect::<Result<_, StoreError>>().map(News::Changed)
+    readable(held, changed).map(News::Changed)
+}
+
+/// Reads documents, and leaves out those that are damaged beyond their history. The feed keeps their last state.
+///
+/// Damage to the whole store is an error, because an empty list would look like the deletion of everything.
+fn readable(
+    held: &Held,
+    documents: impl IntoIterator<Item = Document>,
+) -> Result<Vec<(Document, Option<View>)>, StoreError> {
+    let mut found = Vec::new();
+    for document in documents {
+        match held.get(&document) {
+            Ok(view) => found.push((document, view)),
+            Err(error @ StoreError::Damaged { key: Some(_), .. }) => {
+                tracing::error!(%document, %error, "lists and watches cannot show a damaged document");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the documents that a feed shows, as if all were gone.
