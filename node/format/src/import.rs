@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 
 use super::yaml::YamlError;
 
-pub use helm::version::{Version, VersionError, release_suffix};
+pub use helm::version::{Version, VersionError, name_suffix, release_suffix};
 
 /// Maximum size of an input after decompression, in bytes.
 pub const IMPORT_BYTES_MAX: u64 = 256 << 20;

@@ -2,5 +2,6 @@
 
 pub mod config;
 pub mod import;
+pub mod size;
 pub mod time;
 pub mod yaml;

@@ -95,6 +95,11 @@ impl Eq for Version {}
 /// alone. The code that makes the Release refuses a name that is longer than DNS allows.
 pub fn release_suffix(version: &Version, text: &str) -> String {
     debug_assert!(Version::parse(text).as_ref() == Ok(version), "the text is the version's");
+    name_suffix(text)
+}
+
+/// Does as [`release_suffix`] for a version of any form.
+pub fn name_suffix(text: &str) -> String {
     let bytes = text.as_bytes();
     let joins = |byte: Option<&u8>| byte.is_none_or(|byte| matches!(byte, b'-' | b'.'));
     let mut name = String::with_capacity(text.len());
