@@ -117,7 +117,7 @@ impl Engine {
     /// An engine without sessions.
     pub fn new(config: EngineConfig) -> Self {
         Self {
-            node: ThisNode { config, now_ms: 0 },
+            node: ThisNode { config, now_ms: 0, offers_blobs: false },
             sessions: Sessions::default(),
             exchange: Exchange::new(),
             intake: Intake::default(),
@@ -129,6 +129,11 @@ impl Engine {
             uplink: Uplink::default(),
             sweep_at_ms: 0,
         }
+    }
+
+    /// Tells the peers of later sessions that the shell serves blobs.
+    pub fn offer_blobs(&mut self) {
+        self.node.offers_blobs = true;
     }
 
     /// Takes one input and appends to `out` what the shell has to do. `now_ms` grows, from any start.

@@ -208,6 +208,8 @@ pub struct Hello {
     pub holdings: Holdings,
     /// Whether the sender knows [entries](driftless_core::name::Kind::Entry). Others end a session in which one occurs.
     pub knows_entries: bool,
+    /// Whether the sender serves blobs on a further stream. Others would never answer there.
+    pub offers_blobs: bool,
 }
 
 /// What a node holds of a scope, in short. A peer that holds more knows what that is, if it once held the same.
@@ -496,7 +498,10 @@ fn encode_hello(body: &mut Writer, hello: &Hello) {
         }
     }
     // Nodes of the first release skip what follows here.
-    if hello.knows_entries {
+    if hello.knows_entries || hello.offers_blobs {
+        body.byte(hello.knows_entries.into());
+    }
+    if hello.offers_blobs {
         body.byte(1);
     }
 }
@@ -525,7 +530,8 @@ fn decode_hello(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
         _ => return Err(reader.fault("hello digests")),
     };
     let knows_entries = reader.remaining() > 0 && reader.byte("hello entries")? == 1;
-    Ok(Hello { protocol, schema, fleet, boot, interest, holdings, knows_entries })
+    let offers_blobs = reader.remaining() > 0 && reader.byte("hello blobs")? == 1;
+    Ok(Hello { protocol, schema, fleet, boot, interest, holdings, knows_entries, offers_blobs })
 }
 
 /// Encodes tags or items.

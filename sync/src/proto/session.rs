@@ -57,6 +57,7 @@ pub(crate) enum Phase {
         /// The peer's boot.
         boot: Boot,
         knows_entries: bool,
+        offers_blobs: bool,
     },
 }
 
@@ -165,6 +166,10 @@ impl Session {
             || matches!(self.phase, Phase::Live { knows_entries: true, .. })
     }
 
+    pub(crate) fn offers_blobs(&self) -> bool {
+        matches!(self.phase, Phase::Live { offers_blobs: true, .. })
+    }
+
     /// Tells whether both nodes want a scope and the peer may hold it.
     pub(crate) fn shares(&self, scope: &Scope, node: &ThisNode) -> bool {
         node.wants(scope) && self.takes(scope)
@@ -183,7 +188,8 @@ impl Session {
             return Err(Reason::Interest { scope, peer: kind.to_string() }.into());
         }
         let interest = hello.interest.clone();
-        let live = Phase::Live { interest, boot: hello.boot, knows_entries: hello.knows_entries };
+        let Hello { boot, knows_entries, offers_blobs, .. } = *hello;
+        let live = Phase::Live { interest, boot, knows_entries, offers_blobs };
         match std::mem::replace(&mut self.phase, live) {
             Phase::Greeting { listed, .. } => Ok(listed),
             Phase::Live { .. } => Err(Violation::Turn("hello").into()),

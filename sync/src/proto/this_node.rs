@@ -37,6 +37,8 @@ pub(crate) struct ThisNode {
     pub(crate) config: EngineConfig,
     /// The time of the last input, by the clock of the shell.
     pub(crate) now_ms: u64,
+    /// Whether the shell serves blobs.
+    pub(crate) offers_blobs: bool,
 }
 
 impl ThisNode {

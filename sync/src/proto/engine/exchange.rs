@@ -106,6 +106,7 @@ impl Exchange {
             interest: own.clone(),
             holdings,
             knows_entries: true,
+            offers_blobs: node.offers_blobs,
         };
         session.send(&Frame::Hello(hello), Class::Control, out);
         said.into_iter().for_each(|(scope, own)| session.scopes.say(&scope, own));

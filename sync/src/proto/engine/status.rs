@@ -74,6 +74,11 @@ impl Engine {
         self.sessions.has_key(key)
     }
 
+    /// Tells whether the peer of a session has greeted, and serves blobs.
+    pub fn offers_blobs(&self, id: SessionId) -> bool {
+        self.sessions.get(&id).is_some_and(Session::offers_blobs)
+    }
+
     /// Tells whether both sides of a session have greeted.
     pub fn is_live(&self, id: SessionId) -> bool {
         self.sessions.get(&id).is_some_and(Session::is_live)

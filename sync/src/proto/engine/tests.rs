@@ -483,6 +483,7 @@ fn frames_out_of_turn_end_the_session() {
                 interest: Interest::All,
                 holdings: frame::Holdings::Root([0; 16]),
                 knows_entries: true,
+                offers_blobs: false,
             };
             frame::encode(number, &Frame::Hello(hello))
         }),

@@ -38,6 +38,7 @@ fn hello(scopes: &[&str]) -> Hello {
         interest: Interest::Scopes(scopes.iter().map(|text| scope(text)).collect::<BTreeSet<_>>()),
         holdings: Holdings::Scopes(vec![HELD; scopes.len()]),
         knows_entries: false,
+        offers_blobs: false,
     }
 }
 
@@ -52,6 +53,7 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
         ])),
         Frame::Hello(Hello { interest: Interest::All, holdings: Holdings::Root([3; 16]), ..hello(&[]) }),
         Frame::Hello(Hello { knows_entries: true, ..hello(&["fleet"]) }),
+        Frame::Hello(Hello { knows_entries: true, offers_blobs: true, ..hello(&["fleet"]) }),
         Frame::Vector { scope: scope("fleet"), vector: vector(), ask: Ask::Reply },
         Frame::Vector { scope: scope("profiles/acme"), vector: Vector::default(), ask: Ask::Restart },
         Frame::Restarted { scope: scope("fleet") },

@@ -99,6 +99,7 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
             interest: edge_interest("store-1"),
             holdings: Holdings::Scopes(vec![Held::default(); stage.world.nodes.len()]),
             knows_entries: true,
+            offers_blobs: false,
         })]
     }),
     ("speaks as if it were a hub, of presence", Ends("out of turn"), |_| {
