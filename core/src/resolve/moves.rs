@@ -67,6 +67,9 @@ pub struct Move {
     pub selector: Option<Value>,
     /// The reached waves.
     pub waves: Vec<Reached>,
+    /// The present wave and the next one, each when it is whole. Their sites fetch the target's content ahead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ahead: Vec<Reached>,
     /// Sites below a threshold that wait for a disruption budget.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub held_back: BTreeSet<String>,
@@ -192,10 +195,18 @@ impl Moves {
 impl Move {
     /// Returns whether a site is in a reached wave and below its threshold, whatever the state is.
     pub fn reaches(&self, site: &Subject<'_>) -> bool {
+        self.includes(&self.waves, site) && !self.held_back.contains(site.name())
+    }
+
+    /// Returns whether the rollout is under way, and has reached a site or reaches it with its next wave.
+    pub fn nears(&self, site: &Subject<'_>) -> bool {
+        self.state <= State::Pause && (self.includes(&self.waves, site) || self.includes(&self.ahead, site))
+    }
+
+    fn includes(&self, waves: &[Reached], site: &Subject<'_>) -> bool {
         let rank = Rank::of(site.name());
-        self.waves.iter().any(|wave| rank < wave.threshold && selects(wave.selector.as_ref(), site))
+        waves.iter().any(|wave| rank < wave.threshold && selects(wave.selector.as_ref(), site))
             && selects(self.selector.as_ref(), site)
-            && !self.held_back.contains(site.name())
     }
 
     /// Joins a concurrent write. The result admits only sites that both admit.

@@ -257,6 +257,7 @@ const APP: &[Field] = &[
     field("source", Map(&Text), "Where artifacts come from, as oci: registry/repository."),
     field("channels", Map(&Checked(check_not_blank)), "The version that each channel stands for."),
     field("description", Text, "One sentence for people."),
+    field("waitForContent", Boolean, "true: a site takes a release up only when it holds all its content."),
 ];
 
 const RELEASE: &[Field] = &[
@@ -264,6 +265,11 @@ const RELEASE: &[Field] = &[
     required("version", Checked(check_not_blank), "The version."),
     required("digest", Checked(check_digest), "sha256:<64 hex digits>."),
     field("artifacts", List(&Fields(ARTIFACT)), "The artifacts of the release."),
+    field(
+        "platforms",
+        List(&Checked(check_platform)),
+        "The platforms that the fleet holds of its images, such as linux/arm64; all unless given.",
+    ),
     field("yanked", Boolean, "Must not be run any more."),
     field("deprecated", Boolean, "Should not be chosen any more."),
     field("created", Checked(check_time), "When it was published, RFC 3339."),
@@ -273,7 +279,9 @@ const ARTIFACT: &[Field] = &[
     required("mediaType", Text, "The OCI media type."),
     required("digest", Checked(check_digest), "sha256:<64 hex digits>."),
     field("size", Integer(0, 1 << 53), "The size in bytes, if known. Helm's indexes do not have it."),
-    field("url", Checked(check_not_blank), "The URL of the artifact, if it is not at the source of the app."),
+    field("url", Checked(check_not_blank), "The reference of an image, or the URL of a file."),
+    field("name", Checked(check_not_blank), "The name of a file."),
+    field("subject", Checked(check_digest), "The image that a signature or an attestation belongs to."),
 ];
 
 const ROLLOUT: &[Field] = &[
@@ -308,6 +316,11 @@ const ROLLOUT: &[Field] = &[
         "The state that operators want; Run unless given.",
     ),
     field("promoted", Text, "The last wave that needs no more soak time or approval. All finishes at once."),
+    field(
+        "allowUnderReplicated",
+        Checked(check_not_blank),
+        "The reason to begin although fewer than two hubs hold the content of a release.",
+    ),
     field(
         "takeoverAfter",
         Checked(check_duration),
@@ -379,6 +392,15 @@ fn check_variable_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("{name:?} must be letters, digits and '_', not starting with a digit, at most 63"))
+}
+
+fn check_platform(text: &str) -> Result<(), String> {
+    let is_word =
+        |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    match text.split_once('/') {
+        Some((os, architecture)) if is_word(os) && is_word(architecture) => Ok(()),
+        _ => Err(format!("{text:?} is no platform such as linux/arm64")),
+    }
 }
 
 fn check_not_blank(text: &str) -> Result<(), String> {
