@@ -21,7 +21,7 @@ groups:
           command: driftless get sites
 
       - alert: DriftlessSitesNotApplied
-        expr: max by (job) (sum by (job, instance) (driftless_sites_not_applied{reason!~"NotConnected|Held|OutsideWindow"})) > 0
+        expr: max by (job) (sum by (job, instance) (driftless_sites_not_applied{reason!~"NotConnected|Held|OutsideWindow|Prefetching"})) > 0
         for: 30m
         labels: {severity: warning}
         annotations:

@@ -19,6 +19,7 @@ mod demo;
 mod failure;
 mod manifest;
 pub mod output;
+mod whole_file;
 
 #[doc(hidden)]
 pub use driftless_format::{import, yaml};

@@ -26,6 +26,7 @@ use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use axum::Router;
+use driftless_content::Content;
 use driftless_core::ids::{Author, FleetId};
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
@@ -161,6 +162,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns an edge's active configuration, with a wake-up whenever it changes; `None` at a hub.
     fn active(&self) -> Option<signal::Receiver<Option<Arc<Value>>>> {
+        None
+    }
+
+    /// Returns the node's blobs. By default, it has none.
+    fn content(&self) -> Option<&Content> {
         None
     }
 

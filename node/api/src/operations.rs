@@ -1,6 +1,7 @@
 //! Endpoints for operations of the node itself: status, peers, cut links, revoked keys.
 
 pub(crate) mod bundle;
+pub(crate) mod content;
 pub(crate) mod digest;
 pub(crate) mod people;
 pub(crate) mod tokens;
@@ -40,7 +41,10 @@ pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<
 /// `GET /v1/status`.
 pub(crate) async fn status(State(api): State<Api>) -> Answer {
     let Json(mut status) = operate(&api, Operation::Status).await?;
-    status["drift"] = json!(crate::http::metrics::sites::drift_counts(&api).await?);
+    let [drift, by_content] = crate::http::metrics::sites::states(&api).await?;
+    status["drift"] = json!(drift);
+    status["content"] = content::summary(&api).await?;
+    status["content"]["sites"] = json!(by_content);
     status["rollouts"] = crate::fleet::rollouts::progress::open(&api).await?.into();
     // Only hubs know of other sites.
     if api.local().site.is_none() {

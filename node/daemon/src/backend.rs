@@ -7,6 +7,7 @@ use driftless_api::{
     Backend, Command, Freshness, Metric, Operation, Pending, PeopleOperation, Presence, Query, Shown,
     StatusError, Stopping, Voucher,
 };
+use driftless_content::Content;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_fleet::hub_answers::{Deliveries, HubName, Told};
@@ -144,6 +145,10 @@ impl Backend for Runtime {
             peers.map(|(peer, holdings)| (peer.key, holdings)).collect()
         });
         Box::pin(async { answer.await.map_err(|_| Stopping) })
+    }
+
+    fn content(&self) -> Option<&Content> {
+        Some(self.content())
     }
 
     fn active(&self) -> Option<watch::Receiver<Option<Arc<Value>>>> {

@@ -12,7 +12,7 @@
 //! | `credentials` | checks certificates and tokens, and refuses revoked ones |
 //! | `entries` | tells whether programs can keep entries in the fleet |
 //! | `authority` | revokes keys and decommissions sites in the name of the fleet's authority |
-//! | `maintenance` | scrubs, compacts and prunes the store, and keeps room on its disk |
+//! | `maintenance` | scrubs, compacts and prunes the store, keeps room on its disk, and keeps the content of releases |
 //! | `status` | shows operators the state of the node and its peers |
 //! | `backend` | answers the API |
 //! | [`edge`] | applies a site's configuration, and reports its machines |
@@ -47,8 +47,8 @@ pub use enrolment::exchange::{JoinFailure, join, join_again};
 pub use links::deliveries::ConvergenceError;
 pub(crate) use links::hubs as known_hubs;
 pub use options::{EdgeOptions, HubOptions};
-pub use process::{run_checked_edge, run_edge, run_hub};
+pub use process::{run_edge, run_edge_with, run_hub, run_hub_with};
 pub use runtime::{Active, Runtime};
 pub use start::new_boot;
 pub use start::restore::{Restoration, RestoreError, Restored};
-pub use start::{Daemon, DaemonError, start_checked_edge, start_edge, start_hub};
+pub use start::{Daemon, DaemonError, Extras, start_edge, start_edge_with, start_hub, start_hub_with};

@@ -4,6 +4,7 @@
 //! one [uplink](super::links::uplink). A hub keeps one link to every other hub. After a link ends, the node
 //! dials again with a growing, jittered pause. The engine handles the content of sessions.
 
+pub(crate) mod blobs;
 pub(crate) mod deliveries;
 pub(crate) mod dial;
 pub(crate) mod endpoint;
@@ -145,7 +146,7 @@ pub(crate) async fn session(
     let (link, outgoing) = mpsc::channel(OUTGOING_FRAMES_MAX);
     let pulse = Arc::new(Pulse::new(runtime.ping_every()));
     let admitted = admit(runtime, connection, side, (link, Arc::clone(&pulse))).await;
-    let Admitted { id, name, key, is_hub } = match admitted {
+    let Admitted { id, kind, key } = match admitted {
         Ok(admitted) => admitted,
         Err(refused) => {
             tracing::warn!(remote = %connection.remote_address(), %refused, "a peer was refused");
@@ -158,18 +159,34 @@ pub(crate) async fn session(
             return refused.to_string();
         }
     };
+    let name = kind.to_string();
     tracing::info!(session = id.0, peer = name, ?side, "session opened");
-    let _counted = Counted::begin(runtime, id, is_hub.then_some(&*name), connection);
+    let _counted = Counted::begin(runtime, id, kind.is_hub().then_some(&*name), connection);
     let mut open = Open { owner: runtime.owner.clone(), session: Some(id) };
     // The receiver may have given up meanwhile.
     let _ = opened.map(|opened| opened.send((id, key)));
     let owner = runtime.owner.clone();
+    let (offer, offered) = oneshot::channel();
+    // The first frames of a peer begin with its greeting.
+    let mut offer = Some(offer);
     let deliver = |frames| {
-        let taken = owner.write_async(move |node| node.frames(id, frames));
+        let offer = offer.take();
+        let taken = owner.write_async(move |node| {
+            let goes_on = node.frames(id, frames);
+            // The session may have ended meanwhile.
+            let _ = offer.filter(|_| node.engine.offers_blobs(id)).map(|offer| offer.send(()));
+            goes_on
+        });
         async { taken.await.unwrap_or(false) }
     };
-    let run = quic::run_with(connection, side, outgoing, deliver, &pulse);
-    let (Ended { reason, silent }, ()) = tokio::join!(run, revocation_notice::take(runtime, connection));
+    let link = blobs::Link { peer: kind, connection: connection.clone() };
+    let (Ended { reason, silent }, ()) = tokio::select! {
+        ended = async {
+            let run = quic::run_with(connection, side, outgoing, deliver, &pulse);
+            tokio::join!(run, revocation_notice::take(runtime, connection))
+        } => ended,
+        never = blobs::carry(runtime, id, link, offered) => match never {},
+    };
     tracing::info!(session = id.0, peer = name, reason, "session ended");
     let closed = reason.clone();
     let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
@@ -208,9 +225,8 @@ impl Drop for Open {
 /// A session that was opened, and its peer.
 struct Admitted {
     id: SessionId,
-    name: String,
+    kind: PeerKind,
     key: Author,
-    is_hub: bool,
 }
 
 /// Opens a session with a peer that presents a node's certificate.
@@ -234,8 +250,7 @@ async fn admit(
         Principal::Node { namespace, site, node } => PeerKind::Site { namespace, site, node },
         other => return Err(Refused::NotANode(other)),
     };
-    let name = kind.to_string();
-    let is_hub = kind.is_hub();
+    let named = kind.clone();
     let admitted = runtime.owner.write_async(move |node| {
         if let PeerKind::Hub { name, region } = &mut kind {
             let known = hubs(&node.replica).into_iter().find(|hub| hub.name == *name);
@@ -244,7 +259,7 @@ async fn admit(
         node.admit(PeerInfo { key, kind, dialled: side == Side::Dialled }, issuer_key, link)
     });
     let id = admitted.await.map_err(|_| Refused::Stopping)??;
-    Ok(Admitted { id, name, key, is_hub })
+    Ok(Admitted { id, kind: named, key })
 }
 
 /// A hub according to the fleet's documents.

@@ -9,6 +9,7 @@
 //!   settles a short one a few times a day, to spare the flash of edges.
 
 pub(crate) mod compaction;
+pub(crate) mod content;
 pub(crate) mod deletion;
 pub(crate) mod disk_reserve;
 pub(crate) mod disk_room;

@@ -10,26 +10,30 @@ use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::options::{EdgeOptions, HubOptions};
-use super::start::{Daemon, DaemonError, start_checked_edge, start_hub};
-use crate::edge::Check;
+use super::start::{Daemon, DaemonError, Extras, start_edge_with, start_hub_with};
 
 /// Runs a hub until a signal or an error of its store stops it.
 pub async fn run_hub(options: HubOptions) -> Result<(), DaemonError> {
+    run_hub_with(options, Extras::default()).await
+}
+
+/// Runs a hub with further options.
+pub async fn run_hub_with(options: HubOptions, extras: Extras) -> Result<(), DaemonError> {
     let exit_with_stdin = options.exit_with_stdin;
     raise_open_files();
-    serve(start_hub(options).await?, exit_with_stdin).await
+    serve(start_hub_with(options, extras).await?, exit_with_stdin).await
 }
 
 /// Runs an edge until a signal or an error of its store stops it.
 pub async fn run_edge(options: EdgeOptions) -> Result<(), DaemonError> {
-    run_checked_edge(options, None).await
+    run_edge_with(options, Extras::default()).await
 }
 
-/// Runs an edge that also checks its application.
-pub async fn run_checked_edge(options: EdgeOptions, check: Option<Check>) -> Result<(), DaemonError> {
+/// Runs an edge with further options.
+pub async fn run_edge_with(options: EdgeOptions, extras: Extras) -> Result<(), DaemonError> {
     let exit_with_stdin = options.exit_with_stdin;
     raise_open_files();
-    serve(start_checked_edge(options, check).await?, exit_with_stdin).await
+    serve(start_edge_with(options, extras).await?, exit_with_stdin).await
 }
 
 /// Raises the soft limit of open files as far as a node can use it. The usual 1,024 exists for programs that

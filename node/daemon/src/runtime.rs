@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use driftless_api::Metric;
+use driftless_content::Content;
 use driftless_core::owner::Handle;
 use driftless_identity::caller::Local;
 use driftless_identity::{NodeIdentity, Role};
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 
 use super::credentials::Credentials;
 use super::credentials::people::People;
+use super::links::blobs::BlobLinks;
 use super::links::presence::Presences;
 use super::links::revocation_notice::Notices;
 use super::links::traffic::Traffic;
@@ -52,6 +54,8 @@ pub(crate) struct Shared {
     pub(crate) notices: Notices,
     /// Bytes on links.
     pub(crate) traffic: Traffic,
+    pub(crate) content: Content,
+    pub(crate) blob_links: BlobLinks,
     /// Lock that a task holds while it reads presence again.
     pub(crate) looks: tokio::sync::Mutex<()>,
     /// Signal that an operator heals links, which are then dialled at once.
@@ -80,6 +84,15 @@ impl Runtime {
             positions.changed().await.map_err(|_| Error::Closed)?;
         }
         Store::at(&self.owner, namespace, site, &self.identity().principal().to_string())
+    }
+
+    /// Returns the node's blobs, and how much it holds of each release.
+    pub fn content(&self) -> &Content {
+        &self.shared.content
+    }
+
+    pub(crate) fn blob_links(&self) -> &BlobLinks {
+        &self.shared.blob_links
     }
 
     pub(crate) fn set_identity(&self, identity: NodeIdentity) {

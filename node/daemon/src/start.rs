@@ -1,9 +1,11 @@
 //! Starts and stops a node.
 
+mod addresses;
 mod description;
+mod extras;
 pub(crate) mod restore;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -34,6 +36,7 @@ use tokio::task::JoinSet;
 use super::credentials::people;
 use super::enrolment::exchange::{self, JoinFailure};
 use super::enrolment::{former_keys, renewal};
+use super::links::blobs::BlobLinks;
 use super::links::revocation_notice::Notices;
 use super::links::traffic::Traffic;
 use super::links::{self, endpoint, presence};
@@ -43,6 +46,10 @@ use super::owner::Node;
 use super::runtime::{Active, Runtime, Shared};
 use crate::edge;
 use crate::options::api_url;
+
+use addresses::{advertised, bind, host_name, host_of, local_address};
+pub use extras::Extras;
+use extras::Keeping;
 
 /// Directory of the store within the data directory.
 const STORE_DIR: &str = "store";
@@ -194,6 +201,11 @@ impl Daemon {
 
 /// Starts a hub. The first start creates a fleet, or joins one with a token.
 pub async fn start_hub(options: HubOptions) -> Result<Daemon, DaemonError> {
+    start_hub_with(options, Extras::default()).await
+}
+
+/// Starts a hub with further options.
+pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, None)?;
     let has_store = holds_something(&store)?;
     let socket = bind(options.listen)?;
@@ -215,11 +227,11 @@ pub async fn start_hub(options: HubOptions) -> Result<Daemon, DaemonError> {
         advertised,
         site: None,
         active: None,
+        keeping: Keeping::open(&options.data_dir, extras.content)?,
         ping_every: options.ping_every,
         scrub_within: options.scrub_within,
     };
-    let daemon = start.run(store, socket, options.api, &options.data_dir).await?;
-    let mut daemon = daemon;
+    let mut daemon = start.run(store, socket, options.api, &options.data_dir).await?;
     let runtime = daemon.runtime.clone();
     daemon.tasks.spawn(links::keep_hub_links(runtime.clone()));
     daemon.tasks.spawn(description::describe_hub(runtime, name));
@@ -228,14 +240,11 @@ pub async fn start_hub(options: HubOptions) -> Result<Daemon, DaemonError> {
 
 /// Starts an edge. The first start needs a token.
 pub async fn start_edge(options: EdgeOptions) -> Result<Daemon, DaemonError> {
-    start_checked_edge(options, None).await
+    start_edge_with(options, Extras::default()).await
 }
 
-/// Starts an edge that also checks its application.
-pub async fn start_checked_edge(
-    options: EdgeOptions,
-    check: Option<edge::Check>,
-) -> Result<Daemon, DaemonError> {
+/// Starts an edge with further options.
+pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, options.render.as_deref())?;
     let socket = bind(options.listen)?;
     let identity = edge_identity(&options).await?;
@@ -251,7 +260,9 @@ pub async fn start_checked_edge(
     let kind = PeerKind::Site { namespace: namespace.clone(), site: site.clone(), node };
     let (mut applier, inventory, active) = edge::tasks(place, edge::EdgeConfig::from(&options));
     applier.wait_for_earlier_runs(&options.data_dir);
-    applier.check_with(check);
+    applier.check_with(extras.check);
+    let keeping = Keeping::open(&options.data_dir, extras.content)?;
+    applier.keep_content_with(keeping.wanted.clone(), &keeping.content);
     let ending = applier.ending();
     let start = Start {
         identity,
@@ -261,6 +272,7 @@ pub async fn start_checked_edge(
         advertised: vec![],
         site: Some((namespace, site)),
         active: Some(active),
+        keeping,
         ping_every: options.ping_every,
         scrub_within: options.scrub_within,
     };
@@ -357,6 +369,7 @@ struct Start {
     advertised: Vec<String>,
     site: Option<(String, String)>,
     active: Option<Active>,
+    keeping: Keeping,
     ping_every: Duration,
     scrub_within: Duration,
 }
@@ -391,6 +404,7 @@ impl Start {
                 replica.add_author(key, boot);
             }
             let mut node = Node::new(replica, engine, scrub_within, Some(dir));
+            node.engine.offer_blobs();
             node.look_at_room();
             Ok(node)
         })?;
@@ -434,6 +448,7 @@ impl Start {
         let local = local_of(&self.identity, self.site, tag);
         let api_tls = watch::Sender::new(Arc::new(https_server_config(&self.identity)?));
         let tls = api_tls.subscribe();
+        let Keeping { content, planner, wanted } = self.keeping;
         let shared = Shared {
             identity: RwLock::new(Arc::new(self.identity)),
             endpoint,
@@ -449,6 +464,8 @@ impl Start {
             people: people?,
             notices: Notices::default(),
             traffic: Traffic::default(),
+            content,
+            blob_links: BlobLinks::new(self.rate_limit),
             looks: tokio::sync::Mutex::default(),
             healed: watch::Sender::new(()),
             metrics: RwLock::default(),
@@ -471,7 +488,9 @@ impl Start {
         tasks.spawn(presence::watch(runtime.clone()));
         tasks.spawn(maintenance::keep(runtime.clone()));
         tasks.spawn(compaction::remove_backups(data_dir.join(STORE_DIR)));
+        tasks.spawn(maintenance::content::keep(runtime.clone(), planner, wanted.subscribe(), scrub_within));
         if matches!(runtime.identity().role, Role::Hub { .. }) {
+            tasks.spawn(maintenance::content::catalog::follow(runtime.clone(), served.clone(), wanted));
             tasks.spawn(override_expiry::watch(runtime.clone()));
             tasks.spawn(served.coordinate_rollouts(runtime.identity().principal().to_string()));
             tasks.spawn(deletion::watch(runtime.clone()));
@@ -506,55 +525,6 @@ fn local_of(identity: &NodeIdentity, site: Option<(String, String)>, log_tag: u6
     };
     let namespace = site.as_ref().map_or_else(|| "default".to_owned(), |(namespace, _)| namespace.clone());
     Local { node: identity.display_name(), site, region, namespace, fleet: identity.fleet, log_tag }
-}
-
-fn bind(address: SocketAddr) -> Result<UdpSocket, DaemonError> {
-    UdpSocket::bind(address).map_err(|source| DaemonError::Listen {
-        what: "QUIC",
-        address,
-        flag: "--listen",
-        source,
-    })
-}
-
-fn local_address(socket: &UdpSocket, asked: SocketAddr) -> Result<SocketAddr, DaemonError> {
-    socket.local_addr().map_err(|source| DaemonError::Listen {
-        what: "QUIC",
-        address: asked,
-        flag: "--listen",
-        source,
-    })
-}
-
-/// Returns the address to tell others: the listening one, or if that is unspecified, the one that routes
-/// outwards.
-fn advertised(listening: SocketAddr) -> SocketAddr {
-    if !listening.ip().is_unspecified() {
-        return listening;
-    }
-    // Connecting a UDP socket sends nothing. It asks the system for the source address.
-    let outward = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
-        socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
-        socket.local_addr()
-    });
-    let ip = outward.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |address| address.ip());
-    SocketAddr::new(ip, listening.port())
-}
-
-fn host_of(address: &str) -> Option<String> {
-    let (host, _) = address.rsplit_once(':')?;
-    Some(host.trim_matches(['[', ']']).to_owned())
-}
-
-/// Returns the host's name as a DNS label.
-fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
-        .or_else(|_| std::env::var("HOSTNAME").map_err(std::io::Error::other));
-    let name = name.unwrap_or_default().trim().to_lowercase();
-    let first = name.split('.').next().unwrap_or_default();
-    let label: String = first.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-    let label = label.trim_matches('-').chars().take(63).collect::<String>();
-    if driftless_core::name::is_label(&label) { label } else { "node".to_owned() }
 }
 
 fn signing_key(key: &SecretKey) -> SigningKey {

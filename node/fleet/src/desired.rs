@@ -25,9 +25,18 @@ pub struct Survey {
     pub interest: BTreeSet<Scope>,
 }
 
+/// What a survey has found besides the desired configuration.
+#[derive(Debug, Clone)]
+pub struct Background {
+    /// The objects that may matter to the site.
+    pub inputs: NamespaceInputs,
+    /// The configuration after the next waves of rollouts, if one of them reaches the site.
+    pub next: Option<Resolution>,
+}
+
 /// Resolves a site's desired configuration, and returns the scopes that it takes. They are the fleet, the
-/// namespace's profiles, the site itself, and the apps that profiles and overrides name. Entries of the site's
-/// programs belong to it once there are any.
+/// namespace's profiles, the site itself, and the apps that profiles, overrides and next waves name. Entries of
+/// the site's programs belong to it once there are any.
 ///
 /// The node wants an app before it holds anything of it, because the channels are unknown until then. An
 /// invalid selector can hide which profiles apply. The node then wants the apps of every profile that may
@@ -41,13 +50,13 @@ pub fn survey(
     survey_with_inputs(held, namespace, site, relevant).map(|(survey, _)| survey)
 }
 
-/// Surveys as [`survey`] does, and also returns the objects that may matter to the site.
+/// Surveys as [`survey`] does, and also returns the background of a site that the node holds.
 pub fn survey_with_inputs(
     held: &Replica,
     namespace: &str,
     site: &str,
     relevant: &mut Relevant,
-) -> Result<(Survey, Option<NamespaceInputs>), StoreError> {
+) -> Result<(Survey, Option<Background>), StoreError> {
     let own = Scope::site(namespace, site);
     let mut interest: BTreeSet<Scope> = [Scope::fleet(), Scope::profiles(namespace), own].into();
     let entries = Scope::entries(namespace, site);
@@ -65,7 +74,13 @@ pub fn survey_with_inputs(
     // An invalid name has no scope; resolution reports the error.
     let scope = |app: &str| Some(Document::new(Kind::App, namespace, app).ok()?.scope());
     interest.extend(wanted_apps(&inputs, &resolution).into_iter().filter_map(scope).take(APPS_MAX));
-    Ok((Survey { site: Some((facts, resolution)), interest }, Some(collected)))
+    let next = collected.after_next_waves(&facts).map(|later| {
+        let inputs = collected.inputs(&later);
+        let next = resolve(&inputs);
+        interest.extend(wanted_apps(&inputs, &next).into_iter().filter_map(scope).take(APPS_MAX));
+        next
+    });
+    Ok((Survey { site: Some((facts, resolution)), interest }, Some(Background { inputs: collected, next })))
 }
 
 fn wanted_apps<'i>(inputs: &Inputs<'i>, resolution: &Resolution) -> BTreeSet<&'i str> {

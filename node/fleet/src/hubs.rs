@@ -1,5 +1,7 @@
 //! The hubs of the fleet, and the features that they know.
 
+pub mod content;
+
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::replica::{LabelSelector, Replica};

@@ -12,6 +12,7 @@ mod one_site;
 mod pinned_revisions;
 mod read_model;
 mod selectors;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub use pinned_revisions::{Pins, applying_state, state_at};
 pub use read_model::ReadModel as KeptInputs;
 pub use read_model::{ReadModel, SitesFacts, site_of};
 pub use selectors::Reaches;
+pub(crate) use versions::versions_in;
 
 /// The objects of one namespace that decide the desired configuration of its sites.
 #[derive(Debug, Clone)]

@@ -9,7 +9,9 @@
 use serde_json::Value;
 
 /// Fields in which a node reports its configuration.
-pub const FIELDS: [&str; 4] = ["active", "desired", "hook", "conditions"];
+pub const FIELDS: [&str; 5] = ["active", "desired", "hook", "conditions", CONTENT];
+/// Field with the state and the size of the content that a node needs. It is absent if the node needs none.
+pub const CONTENT: &str = "content";
 
 /// Condition that tells whether the application works. Each node that knows rollouts reports it.
 pub const HEALTHY: &str = "Healthy";
@@ -17,6 +19,8 @@ pub const HEALTHY: &str = "Healthy";
 pub const COMPLIANT: &str = "Compliant";
 /// Reason of a node that waits for its maintenance window.
 pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
+/// Reason of a node that waits for the content of a release.
+pub const PREFETCHING: &str = "Prefetching";
 /// Field of the status that all nodes share: the moves that the site took up, by id, numbered in that order.
 pub const TAKEN_UP: &str = "takenUp";
 

@@ -9,6 +9,8 @@ use serde_json::Value;
 
 /// Label or annotation of a site or profile with its windows.
 pub const WINDOW: &str = "driftless.dev/window";
+/// Label or annotation of a site or profile with the windows in which it fetches content.
+pub const FETCH_WINDOW: &str = "driftless.dev/fetch-window";
 /// Label or annotation of a site or profile with the time zone.
 pub const TIME_ZONE: &str = "driftless.dev/timezone";
 
@@ -28,10 +30,10 @@ pub struct Windows {
 }
 
 impl Windows {
-    /// Reads the windows from resources, of which the first with a setting decides. Returns `None` without windows.
-    pub fn of(resources: &[&Value]) -> Option<Result<Self, String>> {
+    /// Reads the windows under a key. The first resource with the key decides. Returns `None` without windows.
+    pub fn of(resources: &[&Value], key: &str) -> Option<Result<Self, String>> {
         let first = |key| resources.iter().find_map(|resource| setting(resource, key));
-        Some(Self::new(first(WINDOW)?, first(TIME_ZONE)))
+        Some(Self::new(first(key)?, first(TIME_ZONE)))
     }
 
     /// Parses windows such as `Mon-Fri 02:00-04:00, Sat 22:00-06:00`. The default zone is that of this machine.
@@ -149,9 +151,9 @@ mod tests {
     fn a_site_decides_before_its_profiles() {
         let site = json!({"metadata": {"labels": {TIME_ZONE: "america.new_york"}}});
         let profile = json!({"metadata": {"annotations": {WINDOW: "02:00-04:00", TIME_ZONE: "UTC"}}});
-        assert!(Windows::of(&[&site]).is_none());
+        assert!(Windows::of(&[&site], WINDOW).is_none());
         assert_eq!(
-            Windows::of(&[&site, &profile]).unwrap().unwrap().text(),
+            Windows::of(&[&site, &profile], WINDOW).unwrap().unwrap().text(),
             "02:00-04:00 in America/New_York"
         );
         assert!(Windows::new("always", Some("Mars/Olympus")).unwrap_err().contains("no time zone"));

@@ -5,6 +5,7 @@ pub use crate::cli::arguments::{Files, Global, Intent, Limit, Removal};
 use clap::{Parser, Subcommand};
 
 use super::commands::access::{auth, authority, kubeconfig, rekey, revoke, roles, token};
+use super::commands::catalog;
 use super::commands::daemon::{edge, hub};
 use super::commands::fleet::{
     drift, overrides, render, resolve, rollout, site, status, trace, ui, verify, wait, why,
@@ -75,6 +76,8 @@ pub enum Command {
     Rollout(rollout::Rollouts),
     #[command(subcommand)]
     Drift(drift::Drift),
+    #[command(subcommand)]
+    Catalog(catalog::Catalog),
     Ui(ui::Ui),
     Status(status::Status),
     Peers(peers::Peers),

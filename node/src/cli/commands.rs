@@ -1,6 +1,7 @@
 //! The commands, grouped by topic. Each module holds one command, or a few that belong together.
 
 pub(super) mod access;
+pub(super) mod catalog;
 pub(super) mod daemon;
 pub(super) mod fleet;
 pub(super) mod history;
@@ -76,6 +77,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Override(command) => done(command.run(&session()?).await),
         Command::Rollout(command) => done(command.run(&session()?).await),
         Command::Drift(command) => done(command.run(&session()?).await),
+        Command::Catalog(command) => done(command.run(&session()?).await),
         Command::Ui(command) => done(command.run(&session()?).await),
         Command::Status(command) => done(command.run(&session()?).await),
         Command::Peers(command) => done(command.run(&session()?).await),

@@ -126,12 +126,16 @@ impl Failure {
     /// Returns the message for the user, with all causes; `None` if the command has already printed it.
     pub(super) fn report(&self) -> Option<String> {
         match self {
-            Self::Told(_) | Self::ReaderGone => return None,
+            Self::Told(_) | Self::ReaderGone => None,
             // kubectl names the server in a refusal, and scripts look for that text.
-            Self::Client(ClientError::Refused(refusal)) => return Some(refusal.to_string()),
-            _ => {}
+            Self::Client(ClientError::Refused(refusal)) => Some(refusal.to_string()),
+            _ => Some(format!("error: {}", self.causes())),
         }
-        let mut text = format!("error: {self}");
+    }
+
+    /// Returns the text of the failure and of all its causes.
+    pub(super) fn causes(&self) -> String {
+        let mut text = self.to_string();
         let mut source = self.source();
         while let Some(error) = source {
             let said = error.to_string();
@@ -141,7 +145,7 @@ impl Failure {
             }
             source = error.source();
         }
-        Some(text)
+        text
     }
 }
 

@@ -306,6 +306,7 @@ fn example(route: &Route, node: &str, event: &str) -> Example {
         ("{event}", event),
         ("{id}", &id),
         ("{file}", "main.js"),
+        ("{digest}", &format!("sha256:{id}{id}")),
     ];
     values.iter().for_each(|(part, value)| path = path.replace(part, value));
     let named = if path.starts_with("/api/v1") {

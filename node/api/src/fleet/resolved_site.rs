@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use driftless_core::resolve::{Ambiguity, Denied, Inputs, resolve};
 use driftless_fleet::inputs::SiteFacts;
-use driftless_fleet::site_reports::{COMPLIANT, HEALTHY, OUTSIDE_WINDOW, Report, reports};
+use driftless_fleet::site_reports::{
+    COMPLIANT, CONTENT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, reports,
+};
 use serde_json::{Value, json};
 
 /// Summary of a site's resolution.
@@ -118,6 +120,13 @@ impl Resolved {
         Some(found)
     }
 
+    /// Returns the worst state of content among the nodes, if the site needs any.
+    pub(crate) fn content_state(&self) -> Option<&'static str> {
+        CONTENT_STATES
+            .into_iter()
+            .find(|state| self.reports().any(|report| report.field(CONTENT)["state"] == *state))
+    }
+
     /// Returns the worst condition of a type among the nodes, without those that give the reason `idle`.
     fn worst(&self, kind: &str, idle: &str) -> Option<Value> {
         let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
@@ -203,8 +212,11 @@ pub(crate) fn condition(kind: &str, status: &str, reason: &str, message: &str) -
     json!({"type": kind, "status": status, "reason": reason, "message": message})
 }
 
+/// States of the content at a site, worst first.
+pub(crate) const CONTENT_STATES: [&str; 5] = ["Invalid", "NoRoom", "Waiting", PREFETCHING, "Complete"];
+
 /// Reasons for not running the desired configuration that are no failures.
-pub(super) const WAITS: [&str; 4] = ["Held", OUTSIDE_WINDOW, "Pending", "NoProfile"];
+pub(super) const WAITS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHING, "Pending", "NoProfile"];
 
 /// Returns the hash of the active configuration, as the site reports it.
 pub(crate) fn active_hash(site: &SiteFacts) -> Option<&str> {

@@ -48,6 +48,7 @@ pub(crate) async fn metrics(
     let mut families = of_api(&api);
     families.extend(of_replica(&api).await?);
     families.extend(sites::metrics(&api).await?);
+    families.extend(crate::operations::content::metrics(&api).await?);
     families.extend(api.backend().metrics().await);
     if api.local().site.is_none() {
         families.extend(api.progress_metrics().await?);

@@ -11,7 +11,7 @@ use crate::fleet::{listing, pulse, rollouts, site_details};
 use crate::history::{self, audit, blame, changes, conflicts, revert};
 use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
-use crate::operations::{self, bundle, digest, people, tokens, verify};
+use crate::operations::{self, bundle, content, digest, people, tokens, verify};
 use crate::propagation::{progress, trace};
 use crate::resolution::{active, impact, render, resolve, why};
 
@@ -124,6 +124,8 @@ fn reading(routes: Routes) -> Routes {
         .get("/v1/why", There(Read), why::why)
         .get("/v1/why-not", There(Read), why::why_not)
         .get("/v1/rollouts/{namespace}/{name}", There(Read), rollouts::progress::of_one)
+        .get("/v1/content/{namespace}", There(Read), content::list)
+        .get("/v1/content/{namespace}/{digest}", There(Read), content::read)
         .get("/v1/audit", There(Read), audit::audit)
         .get("/v1/conflicts", There(Read), conflicts::list)
         .get("/v1/history/{kind}/{name}", There(Read), history::fleet_wide)
@@ -143,6 +145,8 @@ fn changing(routes: Routes) -> Routes {
     routes
         .post("/v1/conflicts/ack", There(Write), conflicts::acknowledge)
         .post("/v1/revert/{event}", There(Write), revert::revert)
+        .post("/v1/content/{namespace}", There(Write), content::offer)
+        .post("/v1/content/{namespace}/{digest}", There(Write), content::push)
         .get("/v1/tokens", There(Administer), tokens::list)
         .post("/v1/tokens", There(Administer), tokens::create)
         .add(Method::DELETE, "/v1/tokens/{id}", There(Administer), tokens::revoke)

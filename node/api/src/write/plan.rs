@@ -3,9 +3,11 @@
 //! The node merges, validates and limits a request once, and stages nothing. The plan can then be written, as
 //! long as what it was planned on has not changed.
 
+use driftless_content::release::Release;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Precondition, View, Write};
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::content::moved_tag;
 use driftless_fleet::rollout::{Rollout, Writer};
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
@@ -62,7 +64,7 @@ impl Plan {
             is_dry_run: request.dry_run,
             is_within_bounds: request.is_within_bounds,
         };
-        plan.check_release()?;
+        plan.check_release(held)?;
         plan.check_enforcement(api, held)?;
         Ok(plan)
     }
@@ -165,14 +167,17 @@ impl Plan {
         WriteOutcome { view, created: self.before.is_none(), deleted, warnings: vec![] }
     }
 
-    /// Refuses changes of a release's immutable fields.
-    fn check_release(&self) -> Result<(), StatusError> {
-        let (Kind::Release, Some(before), Some(after)) =
-            (self.document.kind(), &self.before, self.resource())
-        else {
-            return Ok(());
+    /// Refuses changes of a release's immutable fields, and a new release that gives a known tag to another image.
+    fn check_release(&self, held: &Held) -> Result<(), StatusError> {
+        let (Kind::Release, Some(after)) = (self.document.kind(), self.resource()) else { return Ok(()) };
+        let causes = match &self.before {
+            Some(before) => changed_for_ever(&before.resource, after),
+            None => {
+                let new = Release::read(&with_identity(&self.document, after.clone()));
+                let why = new.map_or(Ok(None), |new| moved_tag(held, &new)).map_err(StatusError::internal)?;
+                why.map(|message| Cause { field: "spec.artifacts".to_owned(), message }).into_iter().collect()
+            }
         };
-        let causes = changed_for_ever(&before.resource, after);
         if causes.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(&self.document), causes)) }
     }
 

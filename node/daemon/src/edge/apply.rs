@@ -3,7 +3,7 @@
 //! Each round has these steps:
 //!
 //! 1. Read the changes of the replica, and resolve the site if they can matter.
-//! 2. If the desired configuration is not active, and no hold or window delays it, apply it (`take_up`).
+//! 2. If the desired configuration is not active, and no hold, missing `content` or window delays it, apply it (`take_up`).
 //! 3. Observe the `target`, and report or restore `drift`.
 //! 4. Report the result in the site's status.
 //! 5. Wait for the next change.
@@ -15,6 +15,7 @@
 
 pub(super) mod active;
 pub(super) mod check;
+mod content;
 pub(super) mod desired;
 mod drift;
 pub mod files;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_api::{Backend, Stopping};
+use driftless_content::Content;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::replica::WriteError;
 use driftless_core::store::StoreError;
@@ -48,7 +50,9 @@ use super::apply::hook::Hook;
 use super::checkpoints::Checkpoints;
 use super::status::{self, Condition, Report};
 use super::{Active, read, write};
+use crate::maintenance;
 use check::{Check, Checking};
+use content::Keeper;
 use drift::Drift;
 use host::Host;
 use take_up::Failure;
@@ -79,6 +83,8 @@ pub struct Applier {
     /// Signals that the node is about to stop.
     ending: watch::Receiver<bool>,
     retry_first: Duration,
+    /// The task that keeps content. A program that runs the applier alone has none.
+    keeper: Option<Keeper>,
 }
 
 impl Applier {
@@ -96,6 +102,7 @@ impl Applier {
             inventory,
             ending: watch::channel(false).1,
             retry_first: RETRY_FIRST,
+            keeper: None,
         };
         (applier, active)
     }
@@ -109,6 +116,15 @@ impl Applier {
     /// Sets the command that checks the application.
     pub fn check_with(&mut self, check: Option<Check>) {
         self.host.check = check.map(Checking::new);
+    }
+
+    /// Lets the applier say which content the site wants, and see how much of it is there.
+    pub(crate) fn keep_content_with(
+        &mut self,
+        wanted: watch::Sender<Option<Arc<maintenance::content::Wanted>>>,
+        content: &Content,
+    ) {
+        self.keeper = Some(Keeper { wanted, holdings: content.holdings.subscribe() });
     }
 
     /// Returns a sender that ends the applier in an orderly way. After `true`, the applier finishes its
@@ -228,9 +244,17 @@ impl Run {
 
     async fn round(&mut self) -> Result<(), Stopping> {
         self.take_changes().await?;
+        self.ask_for_content().await;
         self.converge().await?;
+        self.ask_for_content().await;
         self.report().await?;
         self.checkpoints.write_due(&*self.backend).await
+    }
+
+    async fn ask_for_content(&mut self) {
+        let Some(keeper) = &mut self.applier.keeper else { return };
+        let configs = [self.active.as_ref(), self.wanted.desired()];
+        keeper.tell(&self.applier.place, &self.wanted.content, configs, self.backend.now_ms()).await;
     }
 
     fn is_ending(&self) -> bool {
@@ -242,6 +266,7 @@ impl Run {
         self.positions.borrow_and_update();
         let place = self.applier.place.clone();
         let is_due = self.wanted.look_again(self.backend.now_ms()).is_some();
+        let has_content = self.wanted.content.has_content();
         let mut follower = self.follower;
         let mut checkpoints = std::mem::take(&mut self.checkpoints);
         let mut relevant = std::mem::take(&mut self.relevant);
@@ -253,7 +278,7 @@ impl Run {
             // At the first round, or after too many changes, everything may have changed.
             let mut matters = is_due || news.documents.is_none();
             for document in news.documents.into_iter().flatten() {
-                matters |= can_matter(&place, document);
+                matters |= can_matter(&place, document) || (has_content && document.kind() == Kind::Machine);
                 // A concurrent write may have replaced this node's report.
                 is_report_old |= is_own_status(&place, document);
                 checkpoints.note(&place, document);
@@ -284,6 +309,7 @@ impl Run {
             desired: self.wanted.desired().map(|desired| desired.hash().to_owned()),
             hook: self.hook.clone(),
             conditions: self.conditions(),
+            content: self.applier.keeper.as_ref().and_then(Keeper::report),
             expired: self.wanted.expired(self.backend.now_ms()),
             ends: self.wanted.ends(),
         };
@@ -326,7 +352,8 @@ impl Run {
     /// Waits for the next reason to run a round.
     async fn wait(&mut self) -> Result<(), Stopping> {
         let now_ms = self.backend.now_ms();
-        let delay = self.delay.as_ref().map(|_| Duration::from_millis(DELAY_MS - now_ms % DELAY_MS));
+        let delay = (self.delay.is_some() || self.wanted.content.has_windows())
+            .then(|| Duration::from_millis(DELAY_MS - now_ms % DELAY_MS));
         let again = self.wanted.look_again(now_ms).into_iter().chain(delay).min();
         let rest = (self.looked_for * REST).clamp(SETTLE, REST_MAX);
         let Self { positions, applier, failure, target, .. } = self;
@@ -347,6 +374,12 @@ impl Run {
                 std::future::pending().await
             }
         };
+        let content = async {
+            let Some(keeper) = &mut applier.keeper else { return std::future::pending().await };
+            if keeper.holdings.changed().await.is_err() {
+                std::future::pending().await
+            }
+        };
         let mut ending = applier.ending.clone();
         let ending = async {
             if ending.wait_for(|is_ending| *is_ending).await.is_err() {
@@ -359,6 +392,7 @@ impl Run {
                 tokio::time::sleep(rest).await;
             }
             () = inventory => {}
+            () = content => {}
             () = retry => {}
             () = again => {}
             () = target.changed() => {}

@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 
 use super::inventory::machines;
 use super::{Active, Hook, read, write};
-use crate::{Daemon, DaemonError, EdgeOptions, start_checked_edge};
+use crate::{Daemon, DaemonError, EdgeOptions, Extras, start_edge_with};
 
 /// A node of a site, inside the program that started it.
 ///
@@ -193,7 +193,7 @@ impl EdgeBuilder {
             let token = token.map_err(|source| EdgeError::TokenFile { path, source })?;
             self.options.join = Some(token.trim().to_owned());
         }
-        let daemon = start_checked_edge(self.options, self.check).await?;
+        let daemon = start_edge_with(self.options, Extras { check: self.check, ..Extras::default() }).await?;
         let Role::Edge { namespace, site, node, .. } = daemon.runtime().identity().role.clone() else {
             unreachable!("start_edge starts edges");
         };

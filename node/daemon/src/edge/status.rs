@@ -1,6 +1,6 @@
 //! The node's report in its site's `SiteStatus`, written whenever it changes.
 //!
-//! The report has the fields `active`, `desired`, `hook` and `conditions`. `active` is `{configHash,
+//! The report has the fields `active`, `desired`, `hook`, `conditions` and `content`. `active` is `{configHash,
 //! appliedAt, profiles}`, and `desired` is `{configHash}`. `hook` is `{configHash, exitCode}`, or has
 //! `outcome` if there is no exit code.
 //!
@@ -25,7 +25,7 @@ use driftless_identity::principal::Place;
 use serde_json::{Map, Value, json};
 
 /// Maximum length of a condition's message, in characters.
-const MESSAGE_CHARS_MAX: usize = 512;
+pub(super) const MESSAGE_CHARS_MAX: usize = 512;
 
 /// A condition in the format of Kubernetes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +65,7 @@ pub(super) struct Report {
     pub(super) desired: Option<String>,
     pub(super) hook: Option<Value>,
     pub(super) conditions: Vec<Condition>,
+    pub(super) content: Option<Value>,
     /// Expired overrides, with the end that has passed.
     pub(super) expired: BTreeMap<String, String>,
     /// Ends of overrides that no hub has recorded as passed, whether they have passed or not.
@@ -78,7 +79,8 @@ impl Report {
         let mut conditions = self.conditions.clone();
         conditions.sort_by_key(|condition| condition.kind);
         let conditions: Vec<Value> = conditions.iter().map(Condition::to_json).collect();
-        let values = [self.active.clone(), desired, self.hook.clone(), Some(json!(conditions))];
+        let values =
+            [self.active.clone(), desired, self.hook.clone(), Some(json!(conditions)), self.content.clone()];
         let fields = FIELDS.iter().zip(values);
         fields.filter_map(|(field, value)| Some(((*field).to_owned(), value?))).collect()
     }

@@ -1,4 +1,4 @@
-//! Writes of clients to rollouts and their subjects. Clients write no status, so the node carries it over.
+//! Writes of clients to rollouts, their subjects and releases. Clients write no status, so the node carries it over.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
@@ -19,8 +19,8 @@ pub fn keep_status(
     before: Option<&View>,
     resource: &mut Value,
 ) -> Result<Option<FieldError>, StoreError> {
-    if !matches!(document.kind(), Kind::Profile | Kind::App | Kind::Rollout) || !resource["spec"].is_object()
-    {
+    let has_status = matches!(document.kind(), Kind::Profile | Kind::App | Kind::Rollout | Kind::Release);
+    if !has_status || !resource["spec"].is_object() {
         return Ok(None);
     }
     let kept = before.filter(|before| before.resource["status"].is_object());
@@ -34,10 +34,11 @@ pub fn keep_status(
         return Ok(None);
     };
     resource["status"] = before.resource["status"].clone();
-    if document.kind() == Kind::Rollout {
-        return Ok(of_rollout(&Rollout::of(replica, before.clone())?, &mut resource["spec"]));
+    match document.kind() {
+        Kind::Rollout => Ok(of_rollout(&Rollout::of(replica, before.clone())?, &mut resource["spec"])),
+        Kind::Release => Ok(None),
+        _ => of_subject(replica, before, resource),
     }
-    of_subject(replica, before, resource)
 }
 
 /// A new base reaches all sites at once. It replaces rollouts that are over, and must wait for the others.

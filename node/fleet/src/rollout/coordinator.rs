@@ -215,6 +215,7 @@ impl Step {
             }
             _ if is_promoted => None,
             (true, Progress::OutsideWindow) => Some((1, "Window", "wait for their maintenance window", site)),
+            (true, Progress::Prefetching) => Some((1, "Prefetching", "fetch the content", site)),
             (false, _) if steps.programme.waits_for_offline() => Some((2, "Offline", "are offline", site)),
             _ => None,
         });

@@ -30,6 +30,8 @@ pub struct Programme {
     on_failure: String,
     pub(super) state: State,
     pub(super) promoted: String,
+    /// The operator's reason to begin although only one hub holds the content.
+    pub(super) allow_under_replicated: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -4,7 +4,7 @@ use driftless_core::resolve::Subject;
 use driftless_core::resolve::moves::{Move, Rank, selects};
 use serde_json::Value;
 
-use crate::site_reports::{HEALTHY, OUTSIDE_WINDOW, Report, reports};
+use crate::site_reports::{HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, reports};
 
 /// A site of the rollout's namespace.
 #[derive(Debug, Clone)]
@@ -34,6 +34,8 @@ pub enum Progress {
     Held,
     /// The site waits for its maintenance window.
     OutsideWindow,
+    /// The site waits for the content of a release.
+    Prefetching,
     /// The site has not reported a result yet.
     Updating,
     /// The site cannot resolve or apply the configuration, or its check fails.
@@ -95,6 +97,7 @@ impl Progress {
             "Applied" | "NoProfile" => Self::Healthy,
             "Pending" => Self::Updating,
             OUTSIDE_WINDOW => Self::OutsideWindow,
+            PREFETCHING => Self::Prefetching,
             _ => failed(applied),
         }
     }

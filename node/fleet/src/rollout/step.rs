@@ -59,12 +59,24 @@ impl<'a> Steps<'a> {
         }
         let reached = &mut next.waves[wave];
         if !reached.is_whole {
-            let last = members.last().map_or(Rank(0), |site| Rank(site.rank.0 + 1));
-            let whole = if planned.is_unlimited() { Rank::ALL } else { last };
-            reached.threshold = reached.threshold.max(end.unwrap_or(whole));
+            reached.threshold = reached.threshold.max(end.unwrap_or(last_threshold(planned, &members)));
             reached.is_whole = end.is_none();
         }
-        (next != *self.moved).then(|| Move { steps: next.steps.saturating_add(1), ..next })
+        (next != *self.moved).then(|| Move {
+            steps: next.steps.saturating_add(1),
+            ahead: self.ahead(wave),
+            ..next
+        })
+    }
+
+    /// Returns a wave and the next one as they will be when they are whole.
+    fn ahead(&self, wave: usize) -> Vec<Reached> {
+        let whole = |planned: &Wave| Reached {
+            selector: planned.selector.clone(),
+            threshold: last_threshold(planned, &self.members(planned)),
+            is_whole: true,
+        };
+        self.programme.waves.iter().skip(wave).take(2).map(whole).collect()
     }
 
     /// Returns the number of steps that each wave still needs, without disruption budgets.
@@ -113,6 +125,11 @@ impl<'a> Steps<'a> {
             .iter()
             .filter(|site| !site.has_taken_up && self.moved.held_back.contains(site.subject.name()))
     }
+}
+
+/// Returns the threshold that admits all sites of a wave.
+fn last_threshold(wave: &Wave, members: &[&Site<'_>]) -> Rank {
+    if wave.is_unlimited() { Rank::ALL } else { members.last().map_or(Rank(0), |site| Rank(site.rank.0 + 1)) }
 }
 
 /// Returns how many sites one step of a wave admits.

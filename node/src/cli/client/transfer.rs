@@ -31,6 +31,11 @@ pub struct Download {
 }
 
 impl Download {
+    /// Returns the bytes that are still to come, if the node has told them.
+    pub fn size(&self) -> Option<u64> {
+        hyper::body::Body::size_hint(&self.body).exact()
+    }
+
     /// Returns the next bytes; `None` at the end of the file.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {

@@ -16,8 +16,17 @@ use crate::http::status_error::{StatusError, named};
 use crate::{Api, Caller};
 
 /// The states of sites. Each affected site has one.
-const STATES: [&str; 8] =
-    ["updated", "updating", "failed", "offline", "held", "outsideWindow", "older", "notAdmitted"];
+const STATES: [&str; 9] = [
+    "updated",
+    "updating",
+    "failed",
+    "offline",
+    "held",
+    "outsideWindow",
+    "prefetching",
+    "older",
+    "notAdmitted",
+];
 
 /// `GET /v1/rollouts/{namespace}/{name}`.
 pub(crate) async fn of_one(
@@ -70,6 +79,7 @@ fn counted(rollout: &Rollout, sites: &[Site<'_>]) -> Value {
             Progress::Healthy | Progress::Updating => "updating",
             Progress::Held => "held",
             Progress::OutsideWindow => "outsideWindow",
+            Progress::Prefetching => "prefetching",
             Progress::Failed(why) => {
                 if failures.len() < SITES_NAMED_MAX {
                     failures.push(json!({"site": site.subject.name(), "message": why}));

@@ -7,13 +7,13 @@ use std::time::Duration;
 use driftless_core::name::Kind;
 use driftless_fleet::drift;
 use driftless_fleet::rollout::Phase;
-use driftless_fleet::site_reports::OUTSIDE_WINDOW;
+use driftless_fleet::site_reports::{OUTSIDE_WINDOW, PREFETCHING};
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::Api;
 use crate::fleet::presence;
-use crate::fleet::resolved_site::Resolved;
+use crate::fleet::resolved_site::{CONTENT_STATES, Resolved};
 use crate::fleet::resolved_sites::every_site;
 use crate::fleet::{rollouts, site_status};
 use crate::http::metric::{Metric, MetricKind};
@@ -22,7 +22,7 @@ use crate::threads::blocking;
 
 /// Reasons for which a site does not run its desired configuration. Each site counts under the first one that
 /// holds.
-const REASONS: [&str; 11] = [
+const REASONS: [&str; 13] = [
     NOT_RESOLVED,
     NOT_CONNECTED,
     "HookFailed",
@@ -31,6 +31,8 @@ const REASONS: [&str; 11] = [
     "NoProfile",
     "Held",
     OUTSIDE_WINDOW,
+    PREFETCHING,
+    "NoRoomForContent",
     "Pending",
     "NotReported",
     OTHER,
@@ -65,6 +67,7 @@ struct Counts {
     denied: usize,
     unhealthy: usize,
     drift: BTreeMap<&'static str, usize>,
+    content: BTreeMap<&'static str, usize>,
 }
 
 /// Returns the metrics of sites.
@@ -93,6 +96,12 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
             help: "Sites by whether they have what their edges applied. At most a minute old.",
             kind: MetricKind::Gauge,
             samples: counts.by_drift().into_iter().map(|state| label("state", state)).collect(),
+        },
+        Metric {
+            name: "driftless_sites_content",
+            help: "Sites that need content, by its state. At most a minute old.",
+            kind: MetricKind::Gauge,
+            samples: counts.by_content().into_iter().map(|state| label("state", state)).collect(),
         },
         gauge(
             "driftless_sites_unhealthy",
@@ -124,9 +133,9 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     ])
 }
 
-/// Counts the sites by their drift now.
-pub(crate) async fn drift_counts(api: &Api) -> Result<BTreeMap<&'static str, usize>, StatusError> {
-    Ok(count(api).await?.by_drift())
+/// Counts the sites by their drift now, and by their content.
+pub(crate) async fn states(api: &Api) -> Result<[BTreeMap<&'static str, usize>; 2], StatusError> {
+    count(api).await.map(|counts| [counts.by_drift(), counts.by_content()])
 }
 
 async fn count(api: &Api) -> Result<Counts, StatusError> {
@@ -185,11 +194,18 @@ impl Counts {
             .into()
     }
 
+    fn by_content(&self) -> BTreeMap<&'static str, usize> {
+        CONTENT_STATES.map(|state| (state, self.content.get(state).copied().unwrap_or(0))).into()
+    }
+
     fn add(&mut self, api: &Api, site: &Resolved) {
         let name = &site.facts.document;
         let is_heard = api.backend().presence(name.namespace(), name.name()).phase(api.now_ms()) == "Fresh";
         let compliant = site.compliant(is_heard).unwrap_or_default();
         *self.drift.entry(drift::state(compliant["status"].as_str().unwrap_or_default())).or_default() += 1;
+        if let Some(state) = site.content_state() {
+            *self.content.entry(state).or_default() += 1;
+        }
         self.unhealthy += usize::from(site.healthy().is_some_and(|healthy| healthy["status"] == "False"));
         self.ambiguous += usize::from(!site.outcome.ambiguous.is_empty());
         self.denied += usize::from(!site.outcome.denied.is_empty());

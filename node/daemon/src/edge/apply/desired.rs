@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use driftless_core::name::Scope;
 use driftless_core::resolve::Resolution;
+use driftless_core::store::StoreError;
 use driftless_fleet::desired::{Survey, survey_with_inputs};
 use driftless_fleet::drift::Modes;
 use driftless_fleet::held::Held;
@@ -12,12 +13,13 @@ use driftless_fleet::inputs::Relevant;
 use driftless_fleet::override_expiry::Expiries;
 use driftless_fleet::rollout::Admission;
 use driftless_fleet::site_reports::OUTSIDE_WINDOW;
-use driftless_fleet::window::Windows;
+use driftless_fleet::window::{WINDOW, Windows};
 use driftless_format::time::parse_rfc3339;
 use driftless_identity::principal::Place;
 use serde_json::Value;
 
 use super::active::Config;
+use super::content::{Keeper, Needs};
 use super::target::Refusal;
 use crate::edge::status::Condition;
 
@@ -34,6 +36,7 @@ pub(in crate::edge) struct Wanted {
     windows: Option<Result<Windows, String>>,
     pub(super) admission: Admission,
     pub(super) modes: Modes,
+    pub(super) content: Needs,
 }
 
 #[derive(Debug, Default)]
@@ -64,37 +67,41 @@ pub(in crate::edge) fn look(
     place: &Place,
     relevant: &mut Relevant,
 ) -> (Wanted, Option<BTreeSet<Scope>>) {
-    let (Survey { site, interest }, inputs) =
-        match survey_with_inputs(held, &place.namespace, &place.site, relevant) {
-            Ok(survey) => survey,
-            Err(error) => {
-                let outcome = Outcome::Failed("StoreFailed", error.to_string());
-                return (Wanted { outcome, ..Wanted::default() }, None);
-            }
-        };
-    let expiries = match Expiries::of_site(held, place, relevant.documents()) {
-        Ok(expiries) => expiries,
+    match read(held, place, relevant) {
+        Ok((wanted, interest)) => (wanted, Some(interest)),
         Err(error) => {
             let outcome = Outcome::Failed("StoreFailed", error.to_string());
-            return (Wanted { outcome, ..Wanted::default() }, None);
+            (Wanted { outcome, ..Wanted::default() }, None)
         }
+    }
+}
+
+fn read(
+    held: &Held,
+    place: &Place,
+    relevant: &mut Relevant,
+) -> Result<(Wanted, BTreeSet<Scope>), StoreError> {
+    let (Survey { site, interest }, background) =
+        survey_with_inputs(held, &place.namespace, &place.site, relevant)?;
+    let expiries = Expiries::of_site(held, place, relevant.documents())?;
+    let Some(((facts, resolution), background)) = site.zip(background) else {
+        return Ok((Wanted::default(), interest));
     };
-    let Some(((facts, resolution), inputs)) = site.zip(inputs) else {
-        return (Wanted::default(), Some(interest));
-    };
+    let inputs = &background.inputs;
     let spec = &facts.resource["spec"];
     let profiles = inputs.profiles(resolution.profiles.iter().rev().map(|profile| &*profile.name));
     let deciding: Vec<&Value> =
         [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
     let wanted = Wanted {
-        windows: Windows::of(&deciding),
-        admission: Admission::of(&inputs, &facts, &resolution),
+        windows: Windows::of(&deciding, WINDOW),
+        content: Needs::of(held, place, &background, &deciding)?,
+        admission: Admission::of(inputs, &facts, &resolution),
         modes: Modes::of(&profiles),
         outcome: judge(place, &resolution, spec["allowEmpty"] == true),
         hold: read_hold(&spec["hold"]),
         expiries,
     };
-    (wanted, Some(interest))
+    Ok((wanted, interest))
 }
 
 fn judge(place: &Place, resolution: &Resolution, allow_empty: bool) -> Outcome {
@@ -125,14 +132,23 @@ impl Wanted {
         }
     }
 
-    /// Returns why the desired configuration has to wait: a hold, or a closed maintenance window.
+    /// Returns why the desired configuration has to wait: a hold, missing content, or a closed maintenance window.
     ///
     /// A first configuration and the undo of a rollout wait for no window.
-    pub(super) fn delay(&self, active: Option<&Config>, now_ms: u64) -> Option<Refusal> {
+    pub(super) fn delay(
+        &self,
+        active: Option<&Config>,
+        keeper: Option<&Keeper>,
+        now_ms: u64,
+    ) -> Option<Refusal> {
         if self.held(now_ms).is_some() {
             return Some(Refusal("Held", "a hold freezes the configuration".to_owned()));
         }
-        let (active, desired) = active.zip(self.desired())?;
+        let desired = self.desired()?;
+        if let Some(missing) = keeper.and_then(|keeper| keeper.delay(&self.content, active, desired)) {
+            return Some(missing);
+        }
+        let active = active?;
         if active.hash() == desired.hash() || self.admission.undoes(active.value(), desired.value()) {
             return None;
         }

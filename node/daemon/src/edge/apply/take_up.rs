@@ -64,7 +64,7 @@ impl Run {
     /// The site's status first records each new target of a rollout. So a pause never takes it away again.
     async fn admitted(&mut self) -> Result<Option<Config>, Stopping> {
         let now_ms = self.backend.now_ms();
-        self.delay = self.wanted.delay(self.active.as_ref(), now_ms);
+        self.delay = self.wanted.delay(self.active.as_ref(), self.applier.keeper.as_ref(), now_ms);
         if self.delay.is_some() {
             return Ok(None);
         }

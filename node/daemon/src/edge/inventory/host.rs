@@ -30,7 +30,7 @@ pub(in crate::edge) fn spec(proc: &Path) -> Value {
 }
 
 /// Returns the architecture's name in Kubernetes and OCI.
-fn architecture() -> &'static str {
+pub(in crate::edge) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

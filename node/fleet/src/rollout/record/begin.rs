@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Rollout, driving};
 use crate::hubs;
-use crate::inputs::spec_at;
+use crate::inputs::{spec_at, versions_in};
 use crate::rollout::KNOWN;
 use crate::rollout::coordinator::Wait;
 
@@ -58,6 +58,10 @@ impl Rollout {
                 format!("sites run the targets of {aborted} aborted rollouts; undo some"),
             );
         }
+        if let Some(why) = self.under_replicated(replica, subject, &to, &specs)? {
+            let way = "wait, or give a reason with --allow-under-replicated (spec.allowUnderReplicated)";
+            return refused(hubs::content::UNDER_REPLICATED, format!("{why}; {way}"));
+        }
         // Two hubs that begin one rollout with equal ends make one move.
         let id = blake3::hash(format!("{} {from} {to}", self.view.resource["metadata"]["uid"]).as_bytes());
         let moved = Move { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
@@ -103,6 +107,30 @@ impl Rollout {
             return Ok(None);
         };
         Ok(Some(Wait::new(reason, message)))
+    }
+
+    /// Returns which new release of the target has too few copies, unless the operator accepts that.
+    fn under_replicated(
+        &self,
+        replica: &Replica,
+        subject: &View,
+        to: &str,
+        specs: &[Value],
+    ) -> Result<Option<String>, StoreError> {
+        if self.programme.allow_under_replicated.is_some() {
+            return Ok(None);
+        }
+        let namespace = subject.document.namespace();
+        let new = match specs {
+            [from, to] => &versions_in(replica, namespace, to)? - &versions_in(replica, namespace, from)?,
+            _ => [(subject.document.name().to_owned(), to.to_owned())].into(),
+        };
+        for (app, version) in new {
+            if let Some(why) = hubs::content::shortage(replica, namespace, &app, &version)? {
+                return Ok(Some(why));
+            }
+        }
+        Ok(None)
     }
 
     fn versions(&self, replica: &Replica, app: &View) -> Planned<(String, String, Vec<Value>)> {

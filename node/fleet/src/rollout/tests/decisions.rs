@@ -43,6 +43,7 @@ fn a_change_that_takes_its_sites_offline_goes_no_further() {
 fn a_wave_waits_for_windows_and_by_policy_for_offline_sites_but_not_for_holds() {
     for (policy, progress, is_online, expected) in [
         ("SkipAndCatchUp", Progress::OutsideWindow, true, "Window"),
+        ("SkipAndCatchUp", Progress::Prefetching, true, "Prefetching"),
         ("SkipAndCatchUp", Progress::Held, true, "finished"),
         ("SkipAndCatchUp", Progress::Older, true, "finished"),
         ("SkipAndCatchUp", Progress::Updating, false, "finished"),

@@ -296,9 +296,9 @@ impl Fleet {
     fn visit(&mut self, site: usize, hub: usize) {
         let Edge { replica, relevant, ran } = &mut self.edges[site];
         carry(&self.hubs[hub], replica);
-        let (survey, inputs) = survey_with_inputs(replica, "acme", SITES[site], relevant).unwrap();
+        let (survey, background) = survey_with_inputs(replica, "acme", SITES[site], relevant).unwrap();
         let (facts, resolution) = survey.site.unwrap();
-        if let Some(taken_up) = Admission::of(&inputs.unwrap(), &facts, &resolution).taken_up {
+        if let Some(taken_up) = Admission::of(&background.unwrap().inputs, &facts, &resolution).taken_up {
             put(replica, Kind::SiteStatus, "acme", SITES[site], json!({"status": {"takenUp": taken_up}}));
             replica.commit().unwrap();
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use driftless_core::store::StoreEngine;
 use driftless_daemon::edge::Check;
-use driftless_daemon::{EdgeOptions, run_checked_edge};
+use driftless_daemon::{EdgeOptions, Extras, run_edge_with};
 use serde::Deserialize;
 
 use super::settings::{self, Daemon};
@@ -117,16 +117,18 @@ struct File {
     rate_limit: Option<NonZeroU64>,
     ping_every: Option<String>,
     scrub_within: Option<String>,
+    content_limit: Option<String>,
+    content_keep_free: Option<String>,
     store: Option<StoreEngine>,
 }
 
 impl Edge {
     pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (options, check) = self.options(global)?;
-        run_checked_edge(options, check).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
+        let (options, extras) = self.options(global)?;
+        run_edge_with(options, extras).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
     }
 
-    fn options(self, global: &Global) -> Result<(EdgeOptions, Option<Check>), Failure> {
+    fn options(self, global: &Global) -> Result<(EdgeOptions, Extras), Failure> {
         let file: File = settings::read(self.daemon.config.as_deref())?;
         let dir = global.data_dir.clone().or(file.data_dir).unwrap_or_else(|| data_dir(global));
         let usual = EdgeOptions::new(settings::absolute(dir));
@@ -134,8 +136,13 @@ impl Edge {
         let every = self.inventory_every.or(file.inventory_every);
         let ping_every = self.daemon.ping_every.or(file.ping_every);
         let scrub_within = self.daemon.scrub_within.or(file.scrub_within);
-        let mut check = self.check.or(file.check).map(Check::new);
-        if let Some(check) = &mut check {
+        let mut extras = Extras::default();
+        extras.content = settings::content(
+            self.daemon.content_limit.or(file.content_limit),
+            self.daemon.content_keep_free.or(file.content_keep_free),
+        )?;
+        extras.check = self.check.or(file.check).map(Check::new);
+        if let Some(check) = &mut extras.check {
             check.every =
                 settings::duration("check-every", self.check_every.or(file.check_every), check.every)?;
             check.timeout = settings::duration(
@@ -166,7 +173,7 @@ impl Edge {
             exit_with_stdin: self.daemon.exit_with_stdin,
             data_dir: usual.data_dir,
         };
-        Ok((options, check))
+        Ok((options, extras))
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use driftless_core::store::StoreEngine;
-use driftless_daemon::{HubOptions, run_hub};
+use driftless_daemon::{Extras, HubOptions, run_hub_with};
 use serde::Deserialize;
 
 use super::settings::{self, Daemon};
@@ -68,22 +68,29 @@ struct File {
     rate_limit: Option<NonZeroU64>,
     ping_every: Option<String>,
     scrub_within: Option<String>,
+    content_limit: Option<String>,
+    content_keep_free: Option<String>,
     store: Option<StoreEngine>,
 }
 
 impl Hub {
     pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let options = self.options(global)?;
-        run_hub(options).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
+        let (options, extras) = self.options(global)?;
+        run_hub_with(options, extras).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
     }
 
-    fn options(self, global: &Global) -> Result<HubOptions, Failure> {
+    fn options(self, global: &Global) -> Result<(HubOptions, Extras), Failure> {
         let file: File = settings::read(self.daemon.config.as_deref())?;
         let dir = global.data_dir.clone().or(file.data_dir).unwrap_or_else(|| data_dir(global));
         let usual = HubOptions::new(settings::absolute(dir));
         let ping_every = self.daemon.ping_every.or(file.ping_every);
         let scrub_within = self.daemon.scrub_within.or(file.scrub_within);
-        Ok(HubOptions {
+        let mut extras = Extras::default();
+        extras.content = settings::content(
+            self.daemon.content_limit.or(file.content_limit),
+            self.daemon.content_keep_free.or(file.content_keep_free),
+        )?;
+        let options = HubOptions {
             name: self.name.or(file.name),
             region: self.region.or(file.region).unwrap_or(usual.region),
             listen: self.listen.or(file.listen).unwrap_or(usual.listen),
@@ -96,7 +103,8 @@ impl Hub {
             store: self.daemon.store.or(file.store),
             exit_with_stdin: self.daemon.exit_with_stdin,
             data_dir: usual.data_dir,
-        })
+        };
+        Ok((options, extras))
     }
 }
 
@@ -111,7 +119,7 @@ mod tests {
     fn options(line: &str) -> Result<HubOptions, Failure> {
         let cli = Cli::try_parse_from(line.split(' ')).unwrap();
         match cli.command {
-            Command::Hub(hub) => hub.options(&cli.global),
+            Command::Hub(hub) => hub.options(&cli.global).map(|(options, _)| options),
             other => panic!("{other:?}"),
         }
     }

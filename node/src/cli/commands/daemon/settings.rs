@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use driftless_content::blobs::Limits;
 use driftless_core::store::StoreEngine;
+use driftless_format::size::parse_size;
 use driftless_format::time::parse_duration;
 use driftless_identity::NodeIdentity;
 use serde::de::DeserializeOwned;
@@ -33,6 +35,12 @@ pub struct Daemon {
     /// Read the whole store back within this time, to find data that the disk lost [default: 24h]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_SCRUB_WITHIN")]
     pub scrub_within: Option<String>,
+    /// Most bytes of charts, manifests and images, as in 20GB [default: half of the disk]
+    #[arg(long, value_name = "SIZE", env = "DRIFTLESS_CONTENT_LIMIT")]
+    pub content_limit: Option<String>,
+    /// The share of the disk that charts, manifests and images leave free [default: 10%]
+    #[arg(long, value_name = "PERCENT", env = "DRIFTLESS_CONTENT_KEEP_FREE")]
+    pub content_keep_free: Option<String>,
     /// The database for a new store: sled or redb [default: sled]
     ///
     /// An existing store keeps its own database. To change it, see migrate-store.
@@ -79,6 +87,24 @@ pub(in crate::cli::commands) fn join_token(
     }
     let text = std::fs::read_to_string(file).map_err(failed)?;
     Ok(Some(text.trim().to_owned()))
+}
+
+/// Parses the limits of content from flags or a settings file.
+pub(in crate::cli::commands) fn content(
+    limit: Option<String>,
+    keep_free: Option<String>,
+) -> Result<Limits, Failure> {
+    let mut limits = Limits::default();
+    if let Some(text) = limit {
+        let wrong = || Failure::Usage(format!("content-limit: {text:?} is no size such as 20GB or 500MiB"));
+        limits.bytes_max = Some(parse_size(&text).ok_or_else(wrong)?);
+    }
+    if let Some(text) = keep_free {
+        let wrong = || Failure::Usage(format!("content-keep-free: {text:?} is no share from 0% to 100%"));
+        let percent = text.trim().strip_suffix('%').and_then(|number| number.trim().parse().ok());
+        limits.free_percent = percent.filter(|percent| *percent <= 100).ok_or_else(wrong)?;
+    }
+    Ok(limits)
 }
 
 /// Parses a duration from a flag or a settings file.

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use driftless_fleet::clock::now_ms;
+use driftless_format::size::human_size;
 use driftless_format::time::{human_duration, rfc3339};
 use serde_json::Value;
 
@@ -75,6 +76,9 @@ fn at_a_glance(status: &Value) -> String {
         let [with, without, unknown] = ["NonCompliant", "Compliant", "Unknown"].map(|state| &drift[state]);
         line("Drift", format!("{without} compliant, {with} with drift, {unknown} unknown"));
     }
+    if let Some(content) = content_line(&status["content"]) {
+        line("Content", content);
+    }
     for rollout in status["rollouts"].as_array().into_iter().flatten() {
         let [namespace, name, phase] = ["namespace", "name", "phase"].map(|field| text(&rollout[field]));
         let wave = rollout["wave"].as_str().map_or_else(String::new, |wave| format!(" at {wave}"));
@@ -93,6 +97,20 @@ fn at_a_glance(status: &Value) -> String {
         line("Condition", format!("{}: {}", text(&condition["type"]), text(&condition["message"])));
     }
     out
+}
+
+/// Formats the size of the node's content, and the states at hubs and sites. Returns `None` without content.
+fn content_line(content: &Value) -> Option<String> {
+    let counted = |what: &str| {
+        let counts = content[what].as_object().into_iter().flatten().filter(|(_, count)| **count != 0);
+        let counts: Vec<String> = counts.map(|(state, count)| format!("{count} {state}")).collect();
+        if counts.is_empty() { String::new() } else { format!("; {what}: {}", counts.join(", ")) }
+    };
+    let states = counted("releases") + &counted("sites");
+    let [used, limit, pinned] = ["usedBytes", "limitBytes", "pinnedBytes"]
+        .map(|field| human_size(content[field].as_u64().unwrap_or_default()));
+    (content["usedBytes"].as_u64()? > 0 || !states.is_empty())
+        .then(|| format!("{used} of {limit}, {pinned} pinned{states}"))
 }
 
 /// Formats the progress of one change.

@@ -4,16 +4,15 @@
 mod contents;
 
 use std::fs::File;
-use std::io::{Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::io::Read as _;
+use std::path::Path;
 
-use driftless_identity::files::{remove_if_present, sync_directory_of};
 use driftless_sync::bundle::{Part, Parts};
 
 use crate::cli::client::Download;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
+use crate::cli::whole_file::WholeFile;
 
 pub(in crate::cli) use contents::Contents;
 
@@ -31,7 +30,7 @@ pub(in crate::cli) async fn write(
 ) -> Result<u64, Failure> {
     let mut parts = Parts::default();
     let mut target = match to {
-        Some(path) => Some(Target::create(path, mode)?),
+        Some(path) => Some(WholeFile::create(path, mode)?),
         None => None,
     };
     let mut length = 0;
@@ -45,7 +44,7 @@ pub(in crate::cli) async fn write(
         }
     }
     parts.finish().map_err(|error| Failure::Refused(error.to_string()))?;
-    target.map_or(Ok(()), Target::finish)?;
+    target.map_or(Ok(()), WholeFile::finish)?;
     Ok(length)
 }
 
@@ -70,55 +69,6 @@ pub(in crate::cli) fn read(
         parts.push(&bytes[..read]);
         while let Some(part) = parts.take().map_err(refused)? {
             visit(part)?;
-        }
-    }
-}
-
-/// A file with a temporary name until it is finished. Dropping it earlier removes the file.
-struct Target {
-    file: File,
-    temporary: PathBuf,
-    path: PathBuf,
-    finished: bool,
-}
-
-impl Target {
-    fn create(path: &Path, mode: u32) -> Result<Self, Failure> {
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(".part");
-        let temporary = PathBuf::from(temporary);
-        if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(Failure::Refused(format!("{} is no file: name another", path.display())));
-        }
-        // An interrupted command may have left a file with other permissions.
-        remove_if_present(&temporary)
-            .map_err(|source| Failure::io("write", temporary.display().to_string(), source))?;
-        let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary);
-        let file = file.map_err(|source| Failure::io("write", temporary.display().to_string(), source))?;
-        Ok(Self { file, temporary, path: path.to_owned(), finished: false })
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(bytes).map_err(|source| self.failed(source))
-    }
-
-    fn finish(mut self) -> Result<(), Failure> {
-        let renamed = self.file.sync_all().and_then(|()| std::fs::rename(&self.temporary, &self.path));
-        renamed.map_err(|source| self.failed(source))?;
-        self.finished = true;
-        sync_directory_of(&self.path).map_err(|source| self.failed(source))
-    }
-
-    fn failed(&self, source: std::io::Error) -> Failure {
-        Failure::io("write", self.path.display().to_string(), source)
-    }
-}
-
-impl Drop for Target {
-    fn drop(&mut self) {
-        if !self.finished {
-            // The next attempt replaces an incomplete file, so a failure here does no harm.
-            let _ = std::fs::remove_file(&self.temporary);
         }
     }
 }

@@ -73,6 +73,9 @@ pub struct Pace {
     /// Let another hub take over after this time without the coordinator [default: never]
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     takeover_after: Option<u64>,
+    /// Begin for this reason, although fewer than two hubs hold the content of a release
+    #[arg(long, value_name = "REASON")]
+    allow_under_replicated: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -159,6 +162,7 @@ impl Pace {
             "offlinePolicy": self.wait_for_offline.then_some("Wait"),
             "disruptionBudgets": (!self.group_by.is_empty()).then_some([groups]),
             "takeoverAfter": span(self.takeover_after),
+            "allowUnderReplicated": self.allow_under_replicated,
         }))
     }
 }

@@ -86,6 +86,7 @@ fn lines(progress: &Value) -> Vec<String> {
         ("offline", "offline"),
         ("held", "on hold"),
         ("outsideWindow", "outside their window"),
+        ("prefetching", "prefetching"),
         ("older", "on a release without rollouts"),
     ];
     line.extend(

@@ -1,0 +1,354 @@
+//! The store of blobs: files that are named by their digest.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `NAMESPACE/HEX` | a blob that was synced and hashed before it got this name |
+//! | `NAMESPACE/HEX.part` | the start of a blob, from which a fetch goes on |
+//! | `NAMESPACE/NUMBER.push` | a running push; the next start removes it |
+//!
+//! The files are the whole state. A run hashes a blob again before it first reads it, and drops it if it is damaged.
+//! All calls wait for the disk.
+
+mod incoming;
+mod room;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
+
+use tokio::sync::watch;
+
+use crate::oci::MANIFEST_BYTES_MAX;
+use crate::{BlobId, Digest};
+
+pub use incoming::Incoming;
+pub use room::{Claim, Disk, Limits, UNNAMED_STAY_MS, Usage};
+
+const PART: &str = "part";
+const PUSH: &str = "push";
+/// Linux's and macOS's code for a sector that cannot be read.
+const EIO: i32 = 5;
+
+/// The reason why the store did not take or give a blob.
+#[derive(Debug, thiserror::Error)]
+pub enum BlobError {
+    /// The store does not hold the blob, or has just dropped it as damaged.
+    #[error("this node does not hold it")]
+    Missing,
+    /// The blob does not fit. The store keeps what a fetch has written.
+    #[error("{0}")]
+    NoRoom(String),
+    /// The bytes are not those of the blob. The store has dropped them.
+    #[error("{0}")]
+    Wrong(String),
+    /// The disk failed. Other blobs are unchanged.
+    #[error("the disk fails: {0}")]
+    Disk(#[source] io::Error),
+}
+
+/// The blobs of one node.
+pub struct Blobs {
+    dir: PathBuf,
+    limits: Limits,
+    measure: Box<dyn Fn() -> io::Result<Disk> + Send + Sync>,
+    index: Mutex<Index>,
+    changed: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct Index {
+    files: BTreeMap<(BlobId, Form), Entry>,
+    /// The blobs that releases name. The store removes nothing before it knows them.
+    claims: Option<BTreeMap<BlobId, Claim>>,
+    /// Bytes of `files`.
+    used_bytes: u64,
+    /// Bytes of incoming blobs once they are whole, and how many of them are not written yet.
+    incoming_bytes: u64,
+    unwritten_bytes: u64,
+    pushes: u64,
+    damaged: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Form {
+    Part,
+    Whole,
+}
+
+struct Entry {
+    size: u64,
+    written_ms: u64,
+    /// Since when no release names it, as far as this run has seen.
+    unnamed_ms: Option<u64>,
+    /// When this run last hashed it.
+    checked_ms: Option<u64>,
+    doubted_ms: Option<u64>,
+    /// Lock of the reader that hashes it, so that many readers hash it once.
+    checking: Arc<Mutex<()>>,
+}
+
+impl Blobs {
+    /// Opens the store in a directory, which it creates at the first blob.
+    pub fn open(dir: &Path, limits: Limits) -> io::Result<Self> {
+        let parent = dir.parent().unwrap_or(dir).to_owned();
+        let own = dir.to_owned();
+        // Operators may mount another disk at the directory.
+        Self::open_on(dir, limits, move || Disk::of(&own).or_else(|_| Disk::of(&parent)))
+    }
+
+    /// Opens the store with another measure of its disk.
+    pub fn open_on(
+        dir: &Path,
+        limits: Limits,
+        measure: impl Fn() -> io::Result<Disk> + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let mut index = Index::default();
+        for (namespace, folder) in names_in(dir)? {
+            if driftless_core::name::is_label(&namespace) && folder.is_dir() {
+                index.read_folder(&namespace, &folder)?;
+            }
+        }
+        Ok(Self {
+            dir: dir.to_owned(),
+            limits,
+            measure: Box::new(measure),
+            index: Mutex::new(index),
+            changed: watch::Sender::new(()),
+        })
+    }
+
+    /// Returns the size of a blob that the store holds.
+    pub fn size(&self, id: &BlobId) -> Option<u64> {
+        self.index().whole(id).map(|entry| entry.size)
+    }
+
+    /// Returns how many bytes an unfinished fetch has left.
+    pub fn part_bytes(&self, id: &BlobId) -> u64 {
+        self.index().files.get(&(id.clone(), Form::Part)).map_or(0, |entry| entry.size)
+    }
+
+    /// Returns whether a release names a blob.
+    pub fn is_named(&self, id: &BlobId) -> bool {
+        self.index().claims.as_ref().is_some_and(|claims| claims.contains_key(id))
+    }
+
+    /// Returns the namespaces of which the store has files.
+    pub fn namespaces(&self) -> Vec<String> {
+        let index = self.index();
+        let mut namespaces: Vec<&str> = index.files.keys().map(|(id, _)| id.namespace()).collect();
+        namespaces.dedup();
+        namespaces.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Opens a blob that this run has hashed, and returns its size too.
+    pub fn read(&self, id: &BlobId, now_ms: u64) -> Result<(File, u64), BlobError> {
+        self.check(id, 0, now_ms)?;
+        let size = self.size(id).ok_or(BlobError::Missing)?;
+        match File::open(self.path(id, Form::Whole)) {
+            Ok(file) if file.metadata()?.len() == size => Ok((file, size)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            _ => Err(self.drop_damaged(id)),
+        }
+    }
+
+    /// Returns the bytes of a manifest, which it hashes each time.
+    pub fn read_manifest(&self, id: &BlobId, now_ms: u64) -> Result<Vec<u8>, BlobError> {
+        let (file, size) = self.read(id, now_ms)?;
+        if size > MANIFEST_BYTES_MAX {
+            return Err(BlobError::Wrong(format!("it has more than {MANIFEST_BYTES_MAX} bytes")));
+        }
+        let mut bytes = vec![];
+        file.take(size).read_to_end(&mut bytes)?;
+        if Digest::of(&bytes) == id.digest { Ok(bytes) } else { Err(self.drop_damaged(id)) }
+    }
+
+    /// Hashes a blob, unless this run has done so at `since_ms` or later. The store drops a damaged blob.
+    pub fn check(&self, id: &BlobId, since_ms: u64, now_ms: u64) -> Result<(), BlobError> {
+        let checking = Arc::clone(&self.index().whole(id).ok_or(BlobError::Missing)?.checking);
+        let _turn = checking.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.index().whole(id).ok_or(BlobError::Missing)?.checked_ms >= Some(since_ms) {
+            return Ok(());
+        }
+        match File::open(self.path(id, Form::Whole)).and_then(Digest::of_reader) {
+            Ok((digest, _)) if digest == id.digest => {}
+            // A lack of open files or of memory says nothing about the blob.
+            Err(error) if error.kind() != ErrorKind::NotFound && error.raw_os_error() != Some(EIO) => {
+                return Err(error.into());
+            }
+            _ => return Err(self.drop_damaged(id)),
+        }
+        self.index().whole_mut(id).into_iter().for_each(|entry| entry.checked_ms = Some(now_ms));
+        Ok(())
+    }
+
+    /// Hashes a blob that seems wrong to a reader, unless an earlier doubt did so at `since_ms` or later.
+    pub fn doubt(&self, id: &BlobId, since_ms: u64, now_ms: u64) -> Result<(), BlobError> {
+        {
+            let mut index = self.index();
+            let entry = index.whole_mut(id).ok_or(BlobError::Missing)?;
+            if entry.doubted_ms < Some(since_ms) {
+                entry.doubted_ms = Some(now_ms);
+                entry.checked_ms = None;
+            }
+        }
+        self.check(id, 0, now_ms)
+    }
+
+    /// Returns the blobs that the scrub has to hash now. Each has its own place in a round of `within_ms`.
+    pub fn due(&self, started_ms: u64, within_ms: u64, now_ms: u64) -> Vec<BlobId> {
+        let index = self.index();
+        let due = index.files.iter().filter(|((id, form), entry)| {
+            let first_ms = started_ms.saturating_add(within_ms / 256 * u64::from(id.digest.0[0]));
+            *form == Form::Whole
+                && entry.checked_ms.map_or(first_ms, |at| at.saturating_add(within_ms)) <= now_ms
+        });
+        due.map(|((id, _), _)| id.clone()).collect()
+    }
+
+    /// Counts a blob as pushed now, so that it stays for a day. Returns false if the store needs its bytes.
+    pub fn renew(&self, id: &BlobId, now_ms: u64) -> Result<bool, BlobError> {
+        let file = match self.read(id, now_ms) {
+            Err(BlobError::Missing) => return Ok(false),
+            read => read?.0,
+        };
+        file.set_modified(UNIX_EPOCH + std::time::Duration::from_millis(now_ms))?;
+        let mut index = self.index();
+        let Some(entry) = index.whole_mut(id) else { return Ok(false) };
+        entry.written_ms = now_ms;
+        entry.unnamed_ms = None;
+        Ok(true)
+    }
+
+    /// Returns a watch that wakes when the store takes a push or drops a damaged blob.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    fn drop_damaged(&self, id: &BlobId) -> BlobError {
+        let mut index = self.index();
+        if index.whole(id).is_some() {
+            tracing::error!(namespace = id.namespace(), digest = %id.digest, "a blob is damaged; the node drops it");
+            index.damaged += 1;
+            self.changed.send_replace(());
+            if let Err(error) = self.remove(&mut index, &(id.clone(), Form::Whole)) {
+                return error.into();
+            }
+        }
+        BlobError::Missing
+    }
+
+    /// Removes a file. The index forgets it even if the disk refuses.
+    fn remove(&self, index: &mut Index, file: &(BlobId, Form)) -> io::Result<()> {
+        index.take(file);
+        remove_file(&self.path(&file.0, file.1))
+    }
+
+    fn path(&self, id: &BlobId, form: Form) -> PathBuf {
+        let whole = self.dir.join(id.namespace()).join(id.digest.hex());
+        if form == Form::Part { whole.with_extension(PART) } else { whole }
+    }
+
+    fn index(&self) -> MutexGuard<'_, Index> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Index {
+    fn read_folder(&mut self, namespace: &str, folder: &Path) -> io::Result<()> {
+        for (name, path) in names_in(folder)? {
+            let (hex, form) = match name.split_once('.') {
+                None => (&*name, Form::Whole),
+                Some((hex, PART)) => (hex, Form::Part),
+                Some((_, PUSH)) => {
+                    remove_file(&path)?;
+                    continue;
+                }
+                Some(_) => continue,
+            };
+            let Some(id) = Digest::from_hex(hex).and_then(|digest| BlobId::new(namespace, digest)) else {
+                continue;
+            };
+            let metadata = path.metadata()?;
+            let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            self.put((id, form), metadata.len(), u64::try_from(written.as_millis()).unwrap_or(u64::MAX));
+        }
+        Ok(())
+    }
+
+    fn whole(&self, id: &BlobId) -> Option<&Entry> {
+        self.files.get(&(id.clone(), Form::Whole))
+    }
+
+    fn whole_mut(&mut self, id: &BlobId) -> Option<&mut Entry> {
+        self.files.get_mut(&(id.clone(), Form::Whole))
+    }
+
+    fn put(&mut self, file: (BlobId, Form), size: u64, written_ms: u64) -> &mut Entry {
+        self.take(&file);
+        self.used_bytes += size;
+        let entry = Entry {
+            size,
+            written_ms,
+            unnamed_ms: None,
+            checked_ms: None,
+            doubted_ms: None,
+            checking: Arc::default(),
+        };
+        self.files.entry(file).or_insert(entry)
+    }
+
+    fn take(&mut self, file: &(BlobId, Form)) {
+        self.used_bytes -= self.files.remove(file).map_or(0, |entry| entry.size);
+    }
+}
+
+impl From<io::Error> for BlobError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::NoRoom(error.to_string()),
+            _ => Self::Disk(error),
+        }
+    }
+}
+
+impl std::fmt::Debug for Blobs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Blobs").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
+/// Returns name and path of each entry of a directory, and none if it does not exist.
+fn names_in(dir: &Path) -> io::Result<Vec<(String, PathBuf)>> {
+    let named = |entry: fs::DirEntry| (entry.file_name().to_string_lossy().into_owned(), entry.path());
+    match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(vec![]),
+        entries => entries?.map(|entry| entry.map(named)).collect(),
+    }
+}
+
+fn remove_file(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)
+        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Creates a directory for the node's user alone, and syncs its name.
+pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
+    use std::os::unix::fs::DirBuilderExt as _;
+    match fs::DirBuilder::new().mode(0o700).create(dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|()| sync_name(dir)),
+    }
+}
+
+/// Syncs the directory that holds a path.
+pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}

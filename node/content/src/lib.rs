@@ -1,0 +1,59 @@
+//! The content of releases: charts, manifests and images, as files beside a node's replica.
+//!
+//! | module | what it does |
+//! | --- | --- |
+//! | [`blobs`] | keeps files under their digest, within a limit |
+//! | [`oci`] | reads what an image's index or manifest names |
+//! | [`release`] | reads a `Release` |
+//! | [`plan`] | decides what stays and what is missing |
+//! | [`transfer`] | carries blobs over a stream, without filling the link's queue |
+//!
+//! This crate opens no socket and reads no replica. A daemon brings it streams, releases and the wall clock.
+
+pub mod blobs;
+mod digest;
+pub mod oci;
+pub mod plan;
+pub mod release;
+pub mod transfer;
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+pub use digest::{BlobId, Digest, DigestError, Hasher};
+
+/// The content of one node, which its tasks and its API share.
+#[derive(Debug)]
+pub struct Content {
+    /// The files.
+    pub blobs: Arc<blobs::Blobs>,
+    /// How much of each release the node holds, as of its last plan; `None` before the first.
+    pub holdings: watch::Sender<Option<Arc<Vec<plan::Holding>>>>,
+    /// Bytes of blobs on links.
+    pub traffic: transfer::Traffic,
+}
+
+impl Content {
+    /// Takes an open store, for which no plan exists yet.
+    pub fn new(blobs: blobs::Blobs) -> Self {
+        Self {
+            blobs: Arc::new(blobs),
+            holdings: watch::Sender::default(),
+            traffic: transfer::Traffic::default(),
+        }
+    }
+}
+
+/// Runs work with files on a thread that may wait for the disk. A panic of the work goes on in the caller.
+pub async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime ends, and drops the caller too.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests;

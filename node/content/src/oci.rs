@@ -1,0 +1,173 @@
+//! Indexes and manifests of the OCI image specification 1.1, and their forms of Docker.
+
+mod reference;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::Digest;
+
+pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError};
+
+/// Media type of an OCI index.
+pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+/// Media type of an OCI manifest.
+pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+/// Media types of the blobs that name further blobs.
+pub const MANIFESTS: [&str; 4] = [
+    INDEX,
+    MANIFEST,
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+    "application/vnd.docker.distribution.manifest.v2+json",
+];
+/// Largest manifest, in bytes. The distribution specification asks registries to take this much.
+pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;
+/// Annotation by which BuildKit ties an attestation to one image of an index.
+const ATTESTS: &str = "vnd.docker.reference.digest";
+
+/// A reference to a blob.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Descriptor {
+    /// The type of its bytes.
+    #[serde(default)]
+    pub media_type: String,
+    /// The hash of its bytes.
+    pub digest: Digest,
+    /// Its length in bytes. Helm's indexes do not have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+}
+
+/// Platforms as `OS/ARCHITECTURE`. An empty set stands for all. Variants of an architecture count as one.
+pub type Platforms = BTreeSet<String>;
+
+/// An index or a manifest.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Manifest {
+    #[serde(default)]
+    manifests: Option<Vec<Entry>>,
+    config: Option<Descriptor>,
+    #[serde(default)]
+    layers: Option<Vec<Descriptor>>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Entry {
+    #[serde(flatten)]
+    descriptor: Descriptor,
+    platform: Option<Platform>,
+    annotations: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct Platform {
+    os: String,
+    architecture: String,
+}
+
+impl Descriptor {
+    /// Returns whether the blob names further blobs.
+    pub fn is_manifest(&self) -> bool {
+        MANIFESTS.contains(&&*self.media_type)
+    }
+
+    /// Returns whether only its publisher may distribute the blob, as with old base layers of Windows.
+    fn is_foreign(&self) -> bool {
+        self.media_type.contains(".foreign.") || self.media_type.contains(".nondistributable.")
+    }
+}
+
+impl Manifest {
+    /// Reads an index or a manifest. The error says why the bytes are none.
+    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        if manifest.manifests.is_none() && manifest.config.is_none() {
+            return Err("it has neither manifests nor a config".to_owned());
+        }
+        Ok(manifest)
+    }
+
+    /// Returns the blobs that it names for some platforms. Entries for no particular platform always count.
+    pub fn children(&self, platforms: &Platforms) -> impl Iterator<Item = &Descriptor> {
+        let entries = || self.manifests.iter().flatten();
+        let is_wanted = |entry: &&Entry| {
+            platforms.is_empty() || entry.platform().is_none_or(|platform| platforms.contains(&platform))
+        };
+        let unwanted: BTreeSet<String> =
+            entries().filter(|entry| !is_wanted(entry)).map(|entry| entry.descriptor.digest.into()).collect();
+        let attests_unwanted = move |entry: &&Entry| {
+            entry
+                .annotations
+                .as_ref()
+                .and_then(|all| all.get(ATTESTS))
+                .is_some_and(|of| unwanted.contains(of))
+        };
+        let chosen: Vec<&Entry> =
+            entries().filter(is_wanted).filter(|entry| !attests_unwanted(entry)).collect();
+        let layers = self.layers.iter().flatten().filter(|layer| !layer.is_foreign());
+        chosen.into_iter().map(|entry| &entry.descriptor).chain(&self.config).chain(layers)
+    }
+
+    /// Returns the platforms of an index.
+    pub fn platforms(&self) -> Platforms {
+        self.manifests.iter().flatten().filter_map(Entry::platform).collect()
+    }
+}
+
+impl Entry {
+    fn platform(&self) -> Option<String> {
+        let Platform { os, architecture } = self.platform.as_ref()?;
+        (!["", "unknown"].contains(&&**architecture)).then(|| format!("{os}/{architecture}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_platform_has_its_images_their_attestations_and_what_is_for_all() {
+        let digest = |name: &str| Digest::of(name.as_bytes());
+        let entry = |name: &str, architecture: &str, attests: &str| {
+            json!({"mediaType": MANIFEST, "digest": digest(name), "size": 1,
+                "platform": {"os": "linux", "architecture": architecture, "variant": name},
+                "annotations": {ATTESTS: digest(attests)}})
+        };
+        let index = json!({"manifests": [
+            entry("amd", "amd64", ""), entry("v6", "arm", ""), entry("v7", "arm", ""),
+            entry("of amd", "unknown", "amd"), entry("of v7", "unknown", "v7"),
+            {"mediaType": MANIFEST, "digest": digest("signature"), "size": 1, "annotations": null},
+        ]});
+        let index = Manifest::parse(index.to_string().as_bytes()).unwrap();
+        let children = |platforms: &[&str]| -> Vec<Digest> {
+            let platforms = platforms.iter().map(ToString::to_string).collect();
+            index.children(&platforms).map(|child| child.digest).collect()
+        };
+        assert_eq!(children(&[]).len(), 6);
+        assert_eq!(children(&["linux/amd64"]), ["amd", "of amd", "signature"].map(digest));
+        assert_eq!(children(&["linux/arm"]), ["v6", "v7", "of v7", "signature"].map(digest));
+        assert_eq!(children(&["windows/amd64"]), [digest("signature")]);
+    }
+
+    #[test]
+    fn foreign_layers_stay_with_their_publisher_and_other_json_is_no_manifest() {
+        let [config, layer] = [b"c", b"l"].map(|bytes| Digest::of(bytes));
+        let foreign = "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip";
+        let manifest =
+            json!({"config": {"digest": config}, "layers": [{"mediaType": foreign, "digest": layer}]});
+        let manifest = Manifest::parse(manifest.to_string().as_bytes()).unwrap();
+        assert_eq!(
+            manifest.children(&Platforms::new()).map(|child| child.digest).collect::<Vec<_>>(),
+            [config]
+        );
+        for other in ["{}", "[]", "", r#"{"config": {"digest": "sha512:00"}}"#] {
+            assert!(Manifest::parse(other.as_bytes()).is_err(), "{other}");
+        }
+    }
+}

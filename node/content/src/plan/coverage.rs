@@ -1,0 +1,86 @@
+//! What a release covers: its artifacts, and everything below their manifests.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use crate::BlobId;
+use crate::blobs::{BlobError, Blobs};
+use crate::oci::{Descriptor, Manifest, Platforms};
+use crate::release::Release;
+
+/// Most blobs of one release. A chart with 50 images for 8 platforms has some 5,000.
+const BLOBS_MAX: usize = 65_536;
+
+/// The manifests of one plan, or why a blob is none. The next plan need not read them again.
+#[derive(Debug, Default)]
+pub(super) struct Manifests(BTreeMap<BlobId, Arc<Result<Manifest, String>>>);
+
+impl Manifests {
+    /// Returns the blobs of a release for a node's platforms, and why the release is invalid if it is.
+    pub(super) fn cover(
+        &mut self,
+        release: &Release,
+        own: &Platforms,
+        known: (&Self, &Blobs),
+        now_ms: u64,
+    ) -> Result<(Vec<Descriptor>, Option<String>), BlobError> {
+        let platforms: Platforms = match (own.is_empty(), release.platforms.is_empty()) {
+            (true, _) => release.platforms.clone(),
+            (_, true) => own.clone(),
+            _ => own & &release.platforms,
+        };
+        if platforms.is_empty() && !own.is_empty() {
+            let named: Vec<&str> = release.platforms.iter().map(String::as_str).collect();
+            return Ok((
+                vec![],
+                Some(format!("it is for {}, and no machine of the site is", named.join(", "))),
+            ));
+        }
+        let mut waiting: VecDeque<Descriptor> =
+            release.artifacts.iter().map(|artifact| artifact.descriptor.clone()).collect();
+        let mut seen = BTreeSet::new();
+        let mut covered = vec![];
+        let mut invalid = None;
+        while let Some(descriptor) = waiting.pop_front() {
+            if !seen.insert((descriptor.digest, descriptor.is_manifest())) {
+                continue;
+            }
+            if covered.len() + waiting.len() > BLOBS_MAX {
+                return Ok((covered, Some(format!("it has more than {BLOBS_MAX} blobs"))));
+            }
+            if let Some(id) = release.blob(descriptor.digest).filter(|_| descriptor.is_manifest()) {
+                match self.read(&id, known, now_ms)?.as_deref() {
+                    Some(Ok(manifest)) => waiting.extend(manifest.children(&platforms).cloned()),
+                    Some(Err(why)) => invalid = Some(format!("{} is no manifest: {why}", id.digest)),
+                    None => {}
+                }
+            }
+            covered.push(descriptor);
+        }
+        Ok((covered, invalid))
+    }
+
+    /// Returns whether a blob is a manifest that this plan could not read.
+    pub(super) fn lacks(&self, release: &Release, descriptor: &Descriptor) -> bool {
+        descriptor.is_manifest() && release.blob(descriptor.digest).is_none_or(|id| !self.0.contains_key(&id))
+    }
+
+    fn read(
+        &mut self,
+        id: &BlobId,
+        (earlier, blobs): (&Self, &Blobs),
+        now_ms: u64,
+    ) -> Result<Option<Arc<Result<Manifest, String>>>, BlobError> {
+        let manifest = match self.0.get(id).or(earlier.0.get(id)) {
+            Some(known) => Arc::clone(known),
+            None => match blobs.read_manifest(id, now_ms) {
+                Ok(bytes) => Arc::new(Manifest::parse(&bytes)),
+                Err(BlobError::Wrong(why)) => Arc::new(Err(why)),
+                Err(BlobError::Missing) => return Ok(None),
+                Err(error) => return Err(error),
+            },
+        };
+        self.0.insert(id.clone(), Arc::clone(&manifest));
+        Ok(Some(manifest))
+    }
+}

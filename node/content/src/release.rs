@@ -1,0 +1,120 @@
+//! A `Release`, as far as it concerns content.
+
+use std::collections::BTreeMap;
+
+use driftless_core::name::is_label;
+use driftless_format::time::parse_rfc3339;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::oci::{Descriptor, Platforms};
+use crate::{BlobId, Digest};
+
+/// Field of a release's status in which each hub says whether it holds all content.
+pub const HELD_BY: &str = "heldBy";
+/// Annotation of a release that hubs and sites keep. Its value is `true`.
+pub const PINNED: &str = "driftless.dev/pinned";
+
+/// One version of an app.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Version {
+    /// The app's namespace.
+    pub namespace: String,
+    /// The app.
+    pub app: String,
+    /// The version.
+    pub version: String,
+}
+
+/// A release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Release {
+    /// Its name.
+    pub name: String,
+    /// Its app and version.
+    #[serde(flatten)]
+    pub version: Version,
+    /// Time at which a hub made it, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// The blobs at its top.
+    pub artifacts: Vec<Artifact>,
+    /// The platforms that the fleet holds of its images.
+    pub platforms: Platforms,
+    /// Whether an operator has pinned it.
+    pub is_pinned: bool,
+    /// Whether each hub holds all its content. The map is empty if the content never came into the fleet.
+    pub held_by: BTreeMap<String, bool>,
+}
+
+/// A blob that a release names itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Artifact {
+    /// The blob.
+    #[serde(flatten)]
+    pub descriptor: Descriptor,
+    /// The reference of an image, or the address of a file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The name of a file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The image that a signature belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Digest>,
+}
+
+impl Release {
+    /// Reads a resource, or returns `None` if it is no valid release. Without artifacts, its digest names one file.
+    pub fn read(resource: &Value) -> Option<Self> {
+        let [metadata, spec] = [&resource["metadata"], &resource["spec"]];
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let mut artifacts =
+            Option::<Vec<Artifact>>::deserialize(&spec["artifacts"]).ok()?.unwrap_or_default();
+        if artifacts.is_empty() {
+            let digest = spec["digest"].as_str()?.parse().ok()?;
+            artifacts.push(Descriptor { media_type: String::new(), digest, size: None }.into());
+        }
+        Some(Self {
+            name: text(&metadata["name"])?,
+            version: Version {
+                namespace: text(&metadata["namespace"]).filter(|namespace| is_label(namespace))?,
+                app: text(&spec["app"])?,
+                version: text(&spec["version"])?,
+            },
+            created_ms: metadata["creationTimestamp"].as_str().and_then(parse_rfc3339).unwrap_or_default(),
+            artifacts,
+            platforms: Platforms::deserialize(&spec["platforms"]).unwrap_or_default(),
+            is_pinned: metadata["annotations"][PINNED] == "true",
+            held_by: BTreeMap::deserialize(&resource["status"][HELD_BY]).unwrap_or_default(),
+        })
+    }
+
+    /// Returns whether a hub has held the content of a resource. Nodes fetch no other release.
+    pub fn has_content(resource: &Value) -> bool {
+        resource["status"][HELD_BY].is_object()
+    }
+
+    /// Names a blob in the release's namespace.
+    pub fn blob(&self, digest: Digest) -> Option<BlobId> {
+        BlobId::new(&self.version.namespace, digest)
+    }
+
+    /// Returns the hubs that hold all its content.
+    pub fn holders(&self) -> impl Iterator<Item = &str> {
+        self.held_by.iter().filter(|(_, holds)| **holds).map(|(hub, _)| &**hub)
+    }
+
+    /// Returns each image reference with the digest that it stands for.
+    pub fn images(&self) -> impl Iterator<Item = (&str, Digest)> {
+        let images =
+            self.artifacts.iter().filter(|found| found.descriptor.is_manifest() && found.subject.is_none());
+        images.filter_map(|image| Some((image.url.as_deref()?, image.descriptor.digest)))
+    }
+}
+
+impl From<Descriptor> for Artifact {
+    fn from(descriptor: Descriptor) -> Self {
+        Self { descriptor, url: None, name: None, subject: None }
+    }
+}

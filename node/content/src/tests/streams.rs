@@ -1,0 +1,118 @@
+//! What a sender gives, and what a receiver takes.
+
+use driftless_core::testing::random::seeds;
+use driftless_core::testing::{EncodingTable, EncodingUse};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::*;
+use crate::transfer::refuse;
+
+#[tokio::test]
+async fn a_peer_gets_only_what_a_release_of_its_namespace_names() {
+    let dirs = [0; 2].map(|_| tempfile::tempdir().unwrap());
+    let [named, unnamed] = [b"named".to_vec(), b"only pushed".to_vec()];
+    let hub = holding(dirs[0].path(), [&named].into_iter());
+    put(&hub.blobs, &unnamed).unwrap();
+    let foreign = BlobId::new("umbrella", Digest::of(&named)).unwrap();
+    let mut incoming = hub.blobs.push(&foreign, 5, NOW_MS).unwrap();
+    incoming.write(&named).and_then(|()| incoming.finish(NOW_MS)).unwrap();
+    hub.blobs.keep([id(&named), foreign.clone()].map(|id| (id, Claim::Pinned)).into(), NOW_MS).unwrap();
+
+    let edge = open(dirs[1].path(), 100);
+    let mut source = link(&hub, Peer(None));
+    for refused in [id(&unnamed), foreign, id(b"unknown")] {
+        assert!(matches!(fetch(&mut source, &edge, &refused).await, Err(FetchError::Missing)), "{refused:?}");
+    }
+    fetch(&mut source, &edge, &id(&named)).await.unwrap();
+    assert_eq!(sent(&hub), 5);
+}
+
+#[tokio::test]
+async fn a_sender_whose_disk_changed_a_blob_learns_it_from_the_receiver() {
+    let dirs = [0; 2].map(|_| tempfile::tempdir().unwrap());
+    let right = b"right".to_vec();
+    let hub = holding(dirs[0].path(), [&right].into_iter());
+    std::fs::write(file(dirs[0].path(), Digest::of(&right)), b"wrong").unwrap();
+    let edge = open(dirs[1].path(), 100);
+    let mut source = link(&hub, Peer(None));
+    assert!(matches!(
+        fetch(&mut source, &edge, &id(&right)).await,
+        Err(FetchError::Store(BlobError::Wrong(_)))
+    ));
+    assert!(matches!(source.size(&id(&right), true).await, Err(FetchError::Missing)));
+    assert_eq!([bytes_in(dirs[0].path()), bytes_in(dirs[1].path())], [0, 0]);
+}
+
+#[tokio::test]
+async fn a_sender_keeps_to_its_rate_limit_and_sends_each_byte_once() {
+    let dirs = [0; 2].map(|_| tempfile::tempdir().unwrap());
+    let bytes = noise(100_000, &mut Random::new(1));
+    let hub = holding(dirs[0].path(), [&bytes].into_iter());
+    let begun = Instant::now();
+    for _ in 0..3 {
+        let edge = open(dirs[1].path(), 1 << 20);
+        let incoming = edge.blobs.fetch(&id(&bytes), 100_000, Claim::Pinned, NOW_MS).unwrap();
+        link(&hub, Peer(Some(200_000))).fill(incoming, (Duration::ZERO, begun), &edge.traffic).await.unwrap();
+    }
+    let edge = open(dirs[1].path(), 1 << 20);
+    assert!(edge.blobs.part_bytes(&id(&bytes)) > 0);
+    fetch(&mut link(&hub, Peer(Some(200_000))), &edge, &id(&bytes)).await.unwrap();
+    assert!(begun.elapsed() >= Duration::from_millis(500), "{:?}", begun.elapsed());
+    assert_eq!(sent(&hub), 100_000);
+}
+
+#[tokio::test]
+async fn requests_and_answers_keep_their_encodings() {
+    let dir = tempfile::tempdir().unwrap();
+    let abc = b"abc".to_vec();
+    let hub = holding(dir.path(), [&abc].into_iter());
+    let mut rows = vec![];
+    for (name, blob, doubts) in [("held", id(&abc), false), ("missing", id(b""), true)] {
+        let request = request_for(&blob, doubts).await;
+        rows.push((format!("blobs/answer {name}"), answers(&hub, &request).await.1));
+        rows.push((format!("blobs/request {name}"), request));
+    }
+    let (mut near, far) = tokio::io::duplex(1 << 10);
+    near.write_all(&rows[1].1).await.unwrap();
+    refuse(far).await.unwrap();
+    rows.push(("blobs/answer busy".to_owned(), vec![near.read_u8().await.unwrap()]));
+    let table =
+        EncodingTable { path: "node/content/src/encodings.txt", text: include_str!("../encodings.txt") };
+    table.check(rows.into_iter().map(|(name, bytes)| (name, EncodingUse::Sent, bytes)));
+}
+
+#[tokio::test]
+async fn changed_requests_get_a_part_of_a_blob_or_end_the_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let bytes = noise(300, &mut Random::new(1));
+    let hub = holding(dir.path(), [&bytes].into_iter());
+    let right = request_for(&id(&bytes), false).await;
+    let mut ends = BTreeSet::new();
+    for seed in seeds(1_000) {
+        let mut random = Random::new(seed);
+        let mut request = right.clone();
+        for _ in 0..random.within(1..3) {
+            let at = random.below(request.len() as u64) as usize;
+            request[at] = *random.pick(&[0, 1, 2, 64, 255]).unwrap();
+        }
+        let (is_right, answer) = answers(&hub, &request).await;
+        let piece = answer.get(9..).unwrap_or_default();
+        assert!(piece.is_empty() || bytes.windows(piece.len()).any(|part| part == piece), "seed {seed}");
+        ends.insert((is_right, piece.is_empty()));
+    }
+    assert_eq!(ends.len(), 3, "{ends:?}");
+}
+
+/// Returns the bytes with which a receiver asks for the size of a blob.
+async fn request_for(id: &BlobId, doubts: bool) -> Vec<u8> {
+    let mut request = vec![];
+    let unanswered = Source::new(tokio::io::join(tokio::io::empty(), &mut request)).size(id, doubts).await;
+    assert!(matches!(unanswered, Err(FetchError::Link(_))));
+    request
+}
+
+/// Returns whether a sender takes these bytes, and its answers.
+async fn answers(hub: &Content, requests: &[u8]) -> (bool, Vec<u8>) {
+    let mut answers = vec![];
+    (serve(hub, &Peer(None), tokio::io::join(requests, &mut answers)).await.is_ok(), answers)
+}

@@ -1,0 +1,99 @@
+//! The receiving side of a transfer.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::Instant;
+
+use super::window::Window;
+use super::{BUSY, HELD, MISSING, Request, Traffic, in_time, violation};
+use crate::blobs::{BlobError, Incoming};
+use crate::{BlobId, on_disk};
+
+/// A stream to a peer that serves blobs.
+#[derive(Debug)]
+pub struct Source<S> {
+    stream: S,
+    window: Window,
+}
+
+/// The reason why a fetch stopped. The store keeps the bytes that have arrived, unless they are wrong.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    /// The peer does not give the blob.
+    #[error("it does not hold the content")]
+    Missing,
+    /// The peer serves too many others.
+    #[error("it serves too many others")]
+    Busy,
+    /// The stream failed.
+    #[error("the link failed: {0}")]
+    Link(#[from] io::Error),
+    /// This node's store refused.
+    #[error(transparent)]
+    Store(#[from] BlobError),
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Source<S> {
+    /// Takes a new stream.
+    pub fn new(stream: S) -> Self {
+        Self { stream, window: Window::new() }
+    }
+
+    /// Asks for the size of a blob. With `doubts`, the peer first hashes its copy.
+    ///
+    /// The stream stays usable after [`FetchError::Missing`].
+    pub async fn size(&mut self, id: &BlobId, doubts: bool) -> Result<u64, FetchError> {
+        self.ask(&Request { doubts, id: id.clone(), offset: 0, length: 0 }).await?;
+        self.answer().await
+    }
+
+    /// Fetches the rest of a blob, and asks for no further piece from `until` on. No byte is under way afterwards.
+    ///
+    /// `round_trip` is that of the empty link. After an error, the caller drops the stream.
+    pub async fn fill(
+        &mut self,
+        mut incoming: Incoming,
+        (round_trip, until): (Duration, Instant),
+        traffic: &Traffic,
+    ) -> Result<Incoming, FetchError> {
+        let mut unasked = incoming.rest();
+        let mut under_way = VecDeque::new();
+        let mut is_over = false;
+        loop {
+            while !is_over && let Some(piece) = self.window.ask(unasked.end - unasked.start) {
+                let id = incoming.id().clone();
+                self.ask(&Request { doubts: false, id, offset: unasked.start, length: piece.length }).await?;
+                unasked.start += u64::from(piece.length);
+                under_way.push_back((piece, Instant::now()));
+            }
+            let Some((piece, asked)) = under_way.pop_front() else { return Ok(incoming) };
+            if self.answer().await? != unasked.end {
+                return Err(violation("size").into());
+            }
+            let mut bytes = vec![0; piece.length as usize];
+            in_time(self.stream.read_exact(&mut bytes)).await?;
+            self.window.arrived(piece, asked.elapsed(), round_trip);
+            traffic.received.fetch_add(piece.length.into(), Ordering::Relaxed);
+            incoming = on_disk(move || incoming.write(&bytes).map(|()| incoming)).await?;
+            is_over = Instant::now() >= until;
+        }
+    }
+
+    async fn ask(&mut self, request: &Request) -> io::Result<()> {
+        in_time(self.stream.write_all(&request.encode())).await
+    }
+
+    /// Reads the head of an answer, and returns the size of the blob.
+    async fn answer(&mut self) -> Result<u64, FetchError> {
+        match in_time(self.stream.read_u8()).await? {
+            HELD => Ok(in_time(self.stream.read_u64()).await?),
+            MISSING => Err(FetchError::Missing),
+            BUSY => Err(FetchError::Busy),
+            _ => Err(violation("answer").into()),
+        }
+    }
+}

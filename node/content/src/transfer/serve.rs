@@ -1,0 +1,127 @@
+//! The sending side of a transfer.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::{Instant, sleep_until};
+
+use super::{BUSY, HELD, MISSING, Request, in_time, violation};
+use crate::blobs::{BlobError, Blobs};
+use crate::{BlobId, Content, on_disk};
+
+/// Least time between two hashes of a blob that peers ask for, in milliseconds.
+const DOUBT_AGAIN_MS: u64 = 60_000;
+/// Longest time whose unused rate a stream may use up later.
+const BURST: Duration = Duration::from_millis(100);
+
+/// The peer of a stream, as its sender knows it.
+pub trait Client: Sync {
+    /// Returns whether the peer may hold the releases of a namespace.
+    fn may_hold(&self, namespace: &str) -> bool;
+    /// Returns the most bytes a second for this peer, events included.
+    fn rate_limit(&self) -> Option<u64>;
+    /// Returns the bytes that its connection has sent so far.
+    fn sent_bytes(&self) -> u64;
+    /// Returns the wall clock, in milliseconds since 1970.
+    fn now_ms(&self) -> u64;
+}
+
+/// A blob that a stream has asked for last.
+struct Open {
+    id: BlobId,
+    file: File,
+    size: u64,
+}
+
+/// Answers the requests of a stream until it ends. A peer gets only blobs that a release of its namespace names.
+pub async fn serve(
+    content: &Content,
+    client: &impl Client,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let mut open = None;
+    let mut pace = Pace { due: Instant::now(), charged_bytes: client.sent_bytes() };
+    while let Some(request) = in_time(Request::read(&mut stream)).await? {
+        if !client.may_hold(request.id.namespace()) || !content.blobs.is_named(&request.id) {
+            in_time(stream.write_u8(MISSING)).await?;
+            continue;
+        }
+        let blobs = Arc::clone(&content.blobs);
+        let now_ms = client.now_ms();
+        let length = request.length;
+        let last = open.take();
+        match on_disk(move || read(&blobs, &request, last, now_ms)).await {
+            Ok((blob, answer)) => {
+                open = Some(blob);
+                pace.wait(client, answer.len() as u64).await;
+                in_time(stream.write_all(&answer)).await?;
+                content.traffic.sent.fetch_add(length.into(), Ordering::Relaxed);
+            }
+            Err(BlobError::Wrong(what)) => return Err(violation(&what)),
+            Err(error) => {
+                if !matches!(error, BlobError::Missing) {
+                    tracing::warn!(%error, "a blob cannot be read for a peer");
+                }
+                in_time(stream.write_u8(MISSING)).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Tells the peer of a stream to come back later.
+pub async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    in_time(Request::read(&mut stream)).await?;
+    in_time(stream.write_u8(BUSY)).await
+}
+
+/// Returns the answer to a request, and keeps its blob open for the next one.
+fn read(
+    blobs: &Blobs,
+    request: &Request,
+    last: Option<Open>,
+    now_ms: u64,
+) -> Result<(Open, Vec<u8>), BlobError> {
+    let Request { id, offset, length, doubts } = request;
+    if *doubts {
+        blobs.doubt(id, now_ms.saturating_sub(DOUBT_AGAIN_MS), now_ms)?;
+    }
+    let open = match last.filter(|last| last.id == *id && *length > 0) {
+        Some(last) => last,
+        None => blobs.read(id, now_ms).map(|(file, size)| Open { id: id.clone(), file, size })?,
+    };
+    if offset.saturating_add((*length).into()) > open.size {
+        return Err(BlobError::Wrong("offset".to_owned()));
+    }
+    let mut answer = [&[HELD][..], &open.size.to_be_bytes()].concat();
+    let head = answer.len();
+    answer.resize(head + *length as usize, 0);
+    if let Err(error) = open.file.read_exact_at(&mut answer[head..], *offset) {
+        blobs.doubt(id, now_ms.saturating_sub(DOUBT_AGAIN_MS), now_ms)?;
+        return Err(error.into());
+    }
+    Ok((open, answer))
+}
+
+/// Keeps a connection to its rate limit. Blobs get what events and headers leave of it.
+struct Pace {
+    due: Instant,
+    /// The connection's count of sent bytes, with those that it has yet to send.
+    charged_bytes: u64,
+}
+
+impl Pace {
+    async fn wait(&mut self, client: &impl Client, bytes: u64) {
+        let Some(rate) = client.rate_limit() else { return };
+        let charged_bytes = self.charged_bytes.max(client.sent_bytes()) + bytes;
+        let cost = Duration::from_secs_f64((charged_bytes - self.charged_bytes) as f64 / rate.max(1) as f64);
+        self.charged_bytes = charged_bytes;
+        self.due = (self.due + cost).max(Instant::now().checked_sub(BURST).unwrap_or(self.due));
+        sleep_until(self.due).await;
+    }
+}

@@ -1,0 +1,208 @@
+//! The applier's part in content: it says what the site needs, waits for a release, and reports how far that is.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_content::oci::Platforms;
+use driftless_content::plan::{Holding, Need, Obstacle, Wishes};
+use driftless_content::release::{Release, Version};
+use driftless_core::name::Kind;
+use driftless_core::replica::LabelSelector;
+use driftless_core::store::StoreError;
+use driftless_fleet::desired::Background;
+use driftless_fleet::held::Held;
+use driftless_fleet::site_reports::PREFETCHING;
+use driftless_fleet::window::{FETCH_WINDOW, WINDOW, Windows};
+use driftless_identity::principal::Place;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use super::active::Config;
+use super::target::Refusal;
+use crate::edge::inventory::host::architecture;
+use crate::maintenance::content::Wanted;
+
+/// Steps in which a site reports its progress, in percent. Each report is an event.
+const STEP_PERCENT: u64 = 10;
+/// Most releases that a report names.
+const RELEASES_REPORTED_MAX: usize = 64;
+/// Longest wait for the first plan of a run. Without it, each start would report all content as missing.
+const FIRST_PLAN: Duration = Duration::from_secs(2);
+
+/// What the replica says about the content of a site.
+#[derive(Debug, Default)]
+pub(super) struct Needs {
+    releases: Vec<Arc<Release>>,
+    /// The apps after the next waves of rollouts.
+    next: Value,
+    platforms: Platforms,
+    waiting_apps: BTreeSet<String>,
+    fetch_windows: Option<Result<Windows, String>>,
+    windows: Option<Result<Windows, String>>,
+}
+
+/// The line between the applier and the task that keeps content.
+#[derive(Debug)]
+pub(crate) struct Keeper {
+    pub(crate) wanted: watch::Sender<Option<Arc<Wanted>>>,
+    pub(crate) holdings: watch::Receiver<Option<Arc<Vec<Holding>>>>,
+}
+
+impl Needs {
+    /// Reads the needs. `deciding` are the site and its profiles, highest first.
+    pub(super) fn of(
+        held: &Held,
+        place: &Place,
+        background: &Background,
+        deciding: &[&Value],
+    ) -> Result<Self, StoreError> {
+        let with_content = background.inputs.releases().filter(|resource| Release::has_content(resource));
+        let releases: Vec<_> =
+            with_content.filter_map(|resource| Release::read(resource)).map(Arc::new).collect();
+        let waiting_apps = background.inputs.waiting_apps().map(str::to_owned).collect();
+        let own = [format!("linux/{}", architecture())].into();
+        if releases.is_empty() {
+            return Ok(Self { waiting_apps, platforms: own, ..Self::default() });
+        }
+        let mut platforms: Platforms = own;
+        // An edge holds the machines of its own site alone.
+        for machine in held.list(Kind::Machine, Some(&place.namespace), &LabelSelector::new())? {
+            let spec = &machine.resource["spec"];
+            let os = spec["os"].as_str().unwrap_or("linux");
+            platforms.extend(spec["arch"].as_str().map(|architecture| format!("{os}/{architecture}")));
+        }
+        Ok(Self {
+            releases,
+            next: background.next.as_ref().map(|next| next.apps.clone()).unwrap_or_default(),
+            platforms,
+            waiting_apps,
+            fetch_windows: Windows::of(deciding, FETCH_WINDOW),
+            windows: Windows::of(deciding, WINDOW),
+        })
+    }
+
+    /// Returns whether a release has content, so that the site's machines matter.
+    pub(super) fn has_content(&self) -> bool {
+        !self.releases.is_empty()
+    }
+
+    /// Returns whether the clock decides what the node may fetch.
+    pub(super) fn has_windows(&self) -> bool {
+        self.fetch_windows.is_some() || self.windows.is_some()
+    }
+}
+
+impl Keeper {
+    /// Says what the site needs now.
+    ///
+    /// What runs never waits. A desired release has to be there before the maintenance window, so it waits only for
+    /// a window for fetching. All else waits for the maintenance window if the site has no other.
+    pub(super) async fn tell(
+        &mut self,
+        place: &Place,
+        needs: &Needs,
+        [active, desired]: [Option<&Config>; 2],
+        now_ms: u64,
+    ) {
+        let of = |config: Option<&Config>| {
+            versions(place, config.map_or(&Value::Null, |config| &config.value()["apps"]))
+        };
+        let wishes = Wishes {
+            releases: needs.releases.clone(),
+            runs: of(active),
+            desired: of(desired),
+            next: versions(place, &needs.next),
+            platforms: needs.platforms.clone(),
+        };
+        let ahead = needs.fetch_windows.as_ref().or(needs.windows.as_ref());
+        let windows =
+            [(Need::Desired, needs.fetch_windows.as_ref()), (Need::Next, ahead), (Need::Pinned, ahead)];
+        let delays = windows.into_iter().filter_map(|(need, windows)| match windows? {
+            Ok(windows) if windows.is_open(now_ms) => None,
+            Ok(windows) => Some((need, format!("the transfer waits for the window {}", windows.text()))),
+            Err(why) => Some((need, why.clone())),
+        });
+        let now = Some(Arc::new(Wanted { wishes, delays: delays.collect() }));
+        let is_first = self.wanted.borrow().is_none();
+        self.wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
+        if is_first && needs.has_content() {
+            // After that time the site reports what it knows.
+            let _ = tokio::time::timeout(FIRST_PLAN, self.holdings.wait_for(Option::is_some)).await;
+        }
+    }
+
+    /// Returns why a configuration has to wait: an app asks for all content of a release that is new to the site.
+    pub(super) fn delay(&self, needs: &Needs, active: Option<&Config>, desired: &Config) -> Option<Refusal> {
+        let holdings = self.holdings.borrow().clone().unwrap_or_default();
+        needs.waiting_apps.iter().find_map(|app| {
+            let version = desired.value()["apps"][app]["version"].as_str()?;
+            if active.is_some_and(|active| active.value()["apps"][app]["version"] == version) {
+                return None;
+            }
+            let is_it = |release: &Release| release.version.app == *app && release.version.version == version;
+            let holding =
+                holdings.iter().find(|holding| holding.need <= Need::Next && is_it(&holding.release));
+            let what = format!("the content of {app} {version}");
+            let Some(holding) = holding else {
+                let is_pushed = needs.releases.iter().any(|release| is_it(release));
+                let why = if is_pushed { "" } else { ": no hub holds it" };
+                return Some(Refusal(PREFETCHING, format!("0 % of {what}{why}")));
+            };
+            let share = format!("{} % of {what}", stepped(holding.percent()));
+            Some(match &holding.obstacle {
+                _ if holding.is_complete() => return None,
+                None | Some(Obstacle::Unneeded) => Refusal(PREFETCHING, share),
+                Some(Obstacle::Waits(why)) => Refusal(PREFETCHING, format!("{share}: {why}")),
+                Some(Obstacle::NoRoom(why)) => Refusal("NoRoomForContent", format!("{share}: {why}")),
+                Some(Obstacle::Invalid(why)) => Refusal("InvalidContent", format!("{what}: {why}")),
+            })
+        })
+    }
+
+    /// Returns the state and the size of the content that the site needs, or `None` if it needs none.
+    pub(super) fn report(&self) -> Option<Value> {
+        let holdings = self.holdings.borrow().clone()?;
+        let needed: Vec<&Holding> = holdings.iter().filter(|holding| holding.need < Need::Before).collect();
+        let (complete, incomplete): (Vec<&Holding>, Vec<_>) =
+            needed.iter().partition(|found| found.is_complete());
+        let fails =
+            |found: &&&Holding| matches!(found.obstacle, Some(Obstacle::NoRoom(_) | Obstacle::Invalid(_)));
+        let worst = incomplete.iter().find(fails).or(incomplete.first()).or(needed.first())?;
+        let names = complete.iter().take(RELEASES_REPORTED_MAX).map(|holding| &holding.release.name);
+        let sizes = needed
+            .iter()
+            .flat_map(|holding| &holding.blobs)
+            .map(|blob| (blob.descriptor.digest, blob.size()));
+        let bytes =
+            sizes.collect::<BTreeSet<_>>().into_iter().fold(0, |sum, (_, size)| size.saturating_add(sum));
+        let (state, why) = worst.state();
+        let mut report =
+            json!({"state": state, "bytes": bytes.min(1 << 53), "complete": names.collect::<BTreeSet<_>>()});
+        if !worst.is_complete() {
+            report["release"] = json!(worst.release.name);
+            report["percent"] = json!(stepped(worst.percent()));
+        }
+        if !why.is_empty() {
+            report["message"] =
+                json!(why.chars().take(crate::edge::status::MESSAGE_CHARS_MAX).collect::<String>());
+        }
+        Some(report)
+    }
+}
+
+/// Returns the versions in the `apps` of a configuration.
+fn versions(place: &Place, apps: &Value) -> BTreeSet<Version> {
+    let version = |(app, run): (&String, &Value)| {
+        Some(Version {
+            namespace: place.namespace.clone(),
+            app: app.clone(),
+            version: run["version"].as_str()?.to_owned(),
+        })
+    };
+    apps.as_object().into_iter().flatten().filter_map(version).collect()
+}
+
+fn stepped(percent: u64) -> u64 {
+    percent / STEP_PERCENT * STEP_PERCENT
+}

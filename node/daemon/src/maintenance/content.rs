@@ -1,0 +1,149 @@
+//! Keeps the content of releases. Each round scrubs, plans what stays, and fetches for a short time.
+//!
+//! An edge's applier says what its site needs. At a hub, `catalog` reads that off the replica.
+
+pub(crate) mod catalog;
+mod fetch;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_content::blobs::{BlobError, Blobs};
+use driftless_content::on_disk;
+use driftless_content::plan::{Holding, Need, Obstacle, Planner, Wishes};
+use driftless_fleet::clock::now_ms;
+use driftless_fleet::hubs;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::Runtime;
+use fetch::Fetcher;
+
+/// Longest time between two rounds of a node that has content.
+const ROUND_EVERY: Duration = Duration::from_secs(60);
+/// Pause after a round that failed.
+const RETRY: Duration = Duration::from_secs(5);
+/// Longest time after which a round begins no further blob of the scrub.
+const SCRUB_STEP: Duration = Duration::from_secs(1);
+
+/// What a node wants to hold, and what it may fetch now.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Wanted {
+    pub(crate) wishes: Wishes,
+    /// The needs that have to wait for a window, each with the reason.
+    pub(crate) delays: BTreeMap<Need, String>,
+}
+
+/// Runs until the node stops. It removes nothing before it knows what the node wants.
+pub(crate) async fn keep(
+    runtime: Runtime,
+    mut planner: Planner,
+    mut wanted: watch::Receiver<Option<Arc<Wanted>>>,
+    scrub_within: Duration,
+) {
+    let content = runtime.content();
+    let mut blobs_changed = content.blobs.changes();
+    let mut sources = runtime.blob_links().sources.subscribe();
+    let mut fetcher = Fetcher::default();
+    let scrub = (now_ms(), u64::try_from(scrub_within.as_millis()).unwrap_or(u64::MAX));
+    while let Ok(Some(now)) = wanted.wait_for(Option::is_some).await.map(|now| now.clone()) {
+        blobs_changed.mark_unchanged();
+        let links = sources.borrow_and_update().clone();
+        let is_idle = now.wishes.releases.is_empty() && content.blobs.namespaces().is_empty();
+        let mut planned = Ok(vec![]);
+        if !is_idle {
+            let (blobs, now) = (Arc::clone(&content.blobs), Arc::clone(&now));
+            (planner, planned) = on_disk(move || {
+                scrub_some(&blobs, scrub);
+                let planned = planner.plan(&now.wishes, now_ms());
+                (planner, planned)
+            })
+            .await;
+        }
+        let mut holdings = match planned {
+            Ok(holdings) => holdings,
+            Err(error) => {
+                tracing::error!(%error, "the node cannot look after its content, and tries again");
+                sleep(RETRY).await;
+                continue;
+            }
+        };
+        fetcher.take_news(&now, links);
+        let due = mark_obstacles(&runtime, &mut holdings, &now, &fetcher);
+        let holdings = Arc::new(holdings);
+        let shown = Some(Arc::clone(&holdings));
+        content.holdings.send_if_modified(|last| std::mem::replace(last, shown) != *last);
+        tell_fleet(&runtime, &holdings).await;
+        let tried = Instant::now();
+        if fetcher.fetch(content, due.iter().map(|at| &holdings[*at])).await {
+            continue;
+        }
+        let round = Instant::now() + ROUND_EVERY.min(scrub_within / 4);
+        tokio::select! {
+            Ok(()) = wanted.changed() => {}
+            Ok(()) = blobs_changed.changed() => {}
+            Ok(()) = sources.changed() => {}
+            () = sleep_until(fetcher.next_try(tried).map_or(round, |at| at.min(round))), if !is_idle => {}
+            else => return,
+        }
+    }
+}
+
+/// Hashes the blobs whose turn has come. The scrub started at a time, and has a length of its round.
+fn scrub_some(blobs: &Blobs, (started_ms, within_ms): (u64, u64)) {
+    let begun = Instant::now();
+    for id in blobs.due(started_ms, within_ms, now_ms()).iter().take_while(|_| begun.elapsed() < SCRUB_STEP) {
+        if let Err(error @ BlobError::Disk(_)) = blobs.check(id, now_ms(), now_ms()) {
+            tracing::warn!(%error, digest = %id.digest, "the scrub cannot read a blob");
+        }
+    }
+}
+
+/// Notes why each incomplete release waits. Returns the places of those that the node may fetch.
+fn mark_obstacles(
+    runtime: &Runtime,
+    holdings: &mut [Holding],
+    wanted: &Wanted,
+    fetcher: &Fetcher,
+) -> Vec<usize> {
+    let is_hub = runtime.identity().is_hub();
+    let mut due = vec![];
+    for (at, holding) in holdings.iter_mut().enumerate() {
+        if holding.is_complete() || holding.obstacle.is_some() {
+            continue;
+        }
+        holding.obstacle = if !is_hub && holding.need >= Need::Before {
+            Some(Obstacle::Unneeded)
+        } else if let Some(why) = wanted.delays.get(&holding.need) {
+            Some(Obstacle::Waits(why.clone()))
+        } else {
+            due.push(at);
+            fetcher.obstacle(holding)
+        };
+    }
+    due
+}
+
+/// Lets a hub write into each release whether it holds the content.
+async fn tell_fleet(runtime: &Runtime, holdings: &[Holding]) {
+    let identity = runtime.identity();
+    let hub = identity.display_name();
+    let is_news =
+        |holding: &&Holding| holding.release.holders().any(|name| name == hub) != holding.is_complete();
+    let news = holdings.iter().filter(|_| identity.is_hub()).filter(is_news);
+    let news: Vec<_> = news.map(|holding| (Arc::clone(&holding.release), holding.is_complete())).collect();
+    if news.is_empty() {
+        return;
+    }
+    let by = identity.principal().to_string();
+    let written = runtime.owner.write_async(move |node| {
+        news.iter().try_for_each(|(release, holds)| {
+            hubs::content::note(&mut node.replica, release, (&hub, *holds), (&by, now_ms()))
+        })
+    });
+    // The owner reports why it stops.
+    if let Ok(Err(error)) = written.await {
+        tracing::warn!(%error, "the hub cannot tell the fleet which content it holds, and tries again");
+    }
+}

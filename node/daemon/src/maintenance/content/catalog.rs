@@ -1,0 +1,123 @@
+//! What a hub wants to hold: all content, and for certain what a site may run.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_api::{Api, StatusError};
+use driftless_content::blobs::Blobs;
+use driftless_content::plan::Wishes;
+use driftless_content::release::{Release, Version};
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::LabelSelector;
+use driftless_core::store::StoreError;
+use driftless_fleet::follower::Follower;
+use driftless_fleet::held::Held;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{RETRY, Wanted};
+use crate::Runtime;
+
+/// Shortest pause between two looks. A longer look is followed by four times its length.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A hub's knowledge of where content is. A hub without content reads nothing but changed releases.
+#[derive(Clone, Default)]
+struct Catalog {
+    follower: Follower,
+    /// The namespaces that have blobs or releases with content.
+    namespaces: BTreeSet<String>,
+}
+
+/// Follows the replica until the node stops.
+pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Option<Arc<Wanted>>>) {
+    let blobs = &runtime.content().blobs;
+    let mut positions = runtime.positions();
+    let mut blobs_changed = blobs.changes();
+    let mut catalog = Catalog::default();
+    loop {
+        let begun = Instant::now();
+        positions.mark_unchanged();
+        let has_blobs_changed = blobs_changed.borrow_and_update().has_changed();
+        match catalog.look(&api, blobs, has_blobs_changed).await {
+            Ok(Some(wishes)) => {
+                let now = Some(Arc::new(Wanted { wishes, ..Wanted::default() }));
+                wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(%error, "the hub cannot read which content it needs, and tries again");
+                catalog = Catalog::default();
+                sleep(RETRY).await;
+                continue;
+            }
+        }
+        sleep((begun.elapsed() * 4).clamp(PAUSE, RETRY)).await;
+        tokio::select! {
+            grown = positions.changed() => if grown.is_err() { return },
+            Ok(()) = blobs_changed.changed() => blobs_changed.mark_changed(),
+        }
+    }
+}
+
+impl Catalog {
+    /// Returns the wishes if they may have changed.
+    async fn look(
+        &mut self,
+        api: &Api,
+        blobs: &Blobs,
+        has_blobs_changed: bool,
+    ) -> Result<Option<Wishes>, StatusError> {
+        let mut next = self.clone();
+        let read = api.read(move |held| next.take_changes(held).map(|matters| (next, matters)));
+        let matters;
+        (*self, matters) = read.await?.map_err(StatusError::internal)?;
+        if !matters && !has_blobs_changed {
+            return Ok(None);
+        }
+        self.namespaces.extend(blobs.namespaces());
+        let mut wishes = Wishes::default();
+        for namespace in &self.namespaces {
+            let inputs = api.desired(namespace).await?;
+            // A push brings the blobs first. The hub then finds that it holds a release.
+            let is_here = |release: &Release| {
+                let mut ids =
+                    release.artifacts.iter().filter_map(|found| release.blob(found.descriptor.digest));
+                !release.held_by.is_empty() || ids.all(|id| blobs.size(&id).is_some())
+            };
+            let releases = inputs.releases().filter_map(|resource| Release::read(resource));
+            wishes.releases.extend(releases.filter(is_here).map(Arc::new));
+            let named = inputs.named_versions().into_iter();
+            wishes.runs.extend(named.map(|(app, version)| Version {
+                namespace: namespace.clone(),
+                app,
+                version,
+            }));
+        }
+        Ok(Some(wishes))
+    }
+
+    /// Notes further namespaces with content. Returns whether a change may matter.
+    fn take_changes(&mut self, held: &Held) -> Result<bool, StoreError> {
+        let Some(changed) = self.follower.look(held).documents else {
+            self.find_content(held, held.names(Kind::Release, None, &LabelSelector::new()))?;
+            return Ok(true);
+        };
+        let decides = |kind| matches!(kind, Kind::Release | Kind::App | Kind::Profile | Kind::Override);
+        let changed: BTreeSet<&Document> = changed.filter(|document| decides(document.kind())).collect();
+        let releases = changed.iter().filter(|document| document.kind() == Kind::Release);
+        self.find_content(held, releases.map(|document| (*document).clone()).collect())?;
+        Ok(changed.iter().any(|document| self.namespaces.contains(document.namespace())))
+    }
+
+    fn find_content(&mut self, held: &Held, mut releases: Vec<Document>) -> Result<(), StoreError> {
+        releases.retain(|release| !self.namespaces.contains(release.namespace()));
+        held.get_each(&releases, &mut |view| {
+            if Release::has_content(&view.resource) {
+                self.namespaces.insert(view.document.namespace().to_owned());
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,226 @@
+//! Fetches missing blobs from peers, one at a time, so that each passes a link once.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_content::blobs::{BlobError, Claim};
+use driftless_content::plan::{Holding, Obstacle};
+use driftless_content::transfer::{FetchError, Source};
+use driftless_content::{BlobId, Content, on_disk};
+use driftless_fleet::clock::now_ms;
+use driftless_sync::proto::SessionId;
+use tokio::time::{Instant, timeout};
+
+use super::Wanted;
+use crate::links::blobs::{Link, Stream};
+use crate::links::random_fraction;
+
+/// Time for which a round fetches before the node plans again. A link stands still for a round trip in between.
+const SLICE: Duration = Duration::from_secs(1);
+/// Least number of round trips in that time.
+const SLICE_ROUND_TRIPS: u32 = 30;
+/// Longest wait until a peer allows a stream.
+const OPENING: Duration = Duration::from_secs(10);
+/// First pause after a refusal; each further one is twice as long.
+const REST_FIRST: Duration = Duration::from_secs(1);
+/// Longest pause for a busy peer, a failed stream, or a node of the same site.
+const REST_SHORT: Duration = Duration::from_secs(15);
+/// Longest pause for a lack of room.
+const REST_NO_ROOM: Duration = Duration::from_secs(60);
+/// Longest pause for a hub that lacks a blob. That hub announces the blob's arrival.
+const REST_LONG: Duration = Duration::from_secs(300);
+/// Longest pause after wrong bytes, since each try costs a whole blob.
+const REST_WRONG: Duration = Duration::from_secs(3_600);
+
+/// What a node knows of its sources.
+#[derive(Default)]
+pub(super) struct Fetcher {
+    wanted: Arc<Wanted>,
+    links: BTreeMap<SessionId, Link>,
+    open: Option<(SessionId, Source<Stream>)>,
+    /// The blob that the open stream was fetching when its time was over, and the size.
+    unfinished: Option<(BlobId, u64)>,
+    /// The last refusal of a link, for one blob or for all.
+    rests: BTreeMap<(SessionId, Option<BlobId>), Rest>,
+}
+
+struct Rest {
+    why: Obstacle,
+    pause: Duration,
+    until: Instant,
+}
+
+/// A missing blob.
+struct Job {
+    id: BlobId,
+    size: Option<u64>,
+    claim: Claim,
+}
+
+impl Fetcher {
+    /// Takes the present wishes and links. New wishes may come with new holders, so all pauses end.
+    pub(super) fn take_news(&mut self, wanted: &Arc<Wanted>, links: BTreeMap<SessionId, Link>) {
+        if self.wanted.wishes != wanted.wishes {
+            let now = Instant::now();
+            self.rests.retain(|_, rest| std::mem::replace(&mut rest.until, now) + REST_LONG > now);
+        }
+        self.rests.retain(|(session, _), _| links.contains_key(session));
+        self.open.take_if(|(session, _)| !links.contains_key(session));
+        self.wanted = Arc::clone(wanted);
+        self.links = links;
+    }
+
+    /// Returns why the last tries brought nothing of a release.
+    pub(super) fn obstacle(&self, holding: &Holding) -> Option<Obstacle> {
+        if self.links.is_empty() {
+            return Some(Obstacle::Waits("the node has no link to a peer that serves content".to_owned()));
+        }
+        let missing = holding.missing();
+        let tries =
+            missing.iter().flat_map(|(id, _)| self.links.keys().map(|session| self.rest(*session, id)));
+        let rests: Vec<Option<&Obstacle>> = tries.map(|rest| rest.map(|rest| &rest.why)).collect();
+        let no_room = rests.iter().flatten().find(|why| matches!(why, Obstacle::NoRoom(_)));
+        no_room.copied().or_else(|| rests.iter().copied().collect::<Option<Vec<_>>>()?.pop()).cloned()
+    }
+
+    /// Returns the first end of a pause after the last try.
+    pub(super) fn next_try(&self, tried: Instant) -> Option<Instant> {
+        self.rests.values().map(|rest| rest.until).filter(|until| *until > tried).min()
+    }
+
+    /// Fetches for a short time, in the order of the releases. Returns false if there was nothing to try.
+    pub(super) async fn fetch(
+        &mut self,
+        content: &Content,
+        holdings: impl Iterator<Item = &Holding>,
+    ) -> bool {
+        let mut until = None;
+        for holding in holdings {
+            let mut has_grown = false;
+            for (id, size) in holding.missing() {
+                if until.is_some_and(|until| Instant::now() >= until) {
+                    return true;
+                }
+                if self.waits_for_room(&id) {
+                    break;
+                }
+                let Some(session) = self.source(holding, &id) else { continue };
+                let round_trip = self.links[&session].connection.stats().path.min_rtt;
+                let until =
+                    *until.get_or_insert_with(|| Instant::now() + SLICE.max(round_trip * SLICE_ROUND_TRIPS));
+                let job = Job { id, size, claim: holding.claim() };
+                match self.fetch_blob(content, session, &job, (round_trip, until)).await {
+                    Ok(()) => {
+                        has_grown = true;
+                        self.rests.remove(&(session, None));
+                        self.rests.remove(&(session, Some(job.id)));
+                    }
+                    Err(error) => self.note_refusal(session, job.id, &error),
+                }
+            }
+            // A manifest may have named further blobs, and they go before those of the next release.
+            if has_grown {
+                return true;
+            }
+        }
+        if until.is_none() {
+            // The peer gets its place back.
+            self.open = None;
+        }
+        until.is_some()
+    }
+
+    /// Returns the link to ask: one within the site, or else one to a hub that says that it holds the release.
+    fn source(&self, holding: &Holding, id: &BlobId) -> Option<SessionId> {
+        let now = Instant::now();
+        let ready = self
+            .links
+            .iter()
+            .filter(|(session, _)| self.rest(**session, id).is_none_or(|rest| rest.until <= now));
+        let best = ready.min_by_key(|(_, link)| {
+            let name = link.peer.to_string();
+            (
+                link.peer.is_hub(),
+                !holding.release.holders().any(|hub| hub == name),
+                link.connection.rtt().as_millis() / 20,
+            )
+        });
+        best.map(|(session, _)| *session)
+    }
+
+    async fn fetch_blob(
+        &mut self,
+        content: &Content,
+        session: SessionId,
+        job: &Job,
+        time: (Duration, Instant),
+    ) -> Result<(), FetchError> {
+        let mut unfinished = self.unfinished.take().filter(|(id, _)| *id == job.id);
+        let mut source = match self.open.take().filter(|(open, _)| *open == session) {
+            Some((_, source)) => source,
+            None => {
+                unfinished = None;
+                let opened = timeout(OPENING, self.links[&session].open()).await;
+                Source::new(opened.map_err(io::Error::from)?.map_err(io::Error::from)?)
+            }
+        };
+        let size = match unfinished {
+            Some((_, size)) => size,
+            None => match source.size(&job.id, false).await {
+                Err(FetchError::Missing) => {
+                    self.open = Some((session, source));
+                    return Err(FetchError::Missing);
+                }
+                size => size?,
+            },
+        };
+        if let Some(named) = job.size.filter(|named| *named != size) {
+            return Err(BlobError::Wrong(format!("it has {size} bytes, and the release says {named}")).into());
+        }
+        let (blobs, id, claim) = (Arc::clone(&content.blobs), job.id.clone(), job.claim);
+        let incoming = on_disk(move || blobs.fetch(&id, size, claim, now_ms())).await?;
+        let incoming = source.fill(incoming, time, &content.traffic).await?;
+        if !incoming.rest().is_empty() {
+            self.unfinished = Some((job.id.clone(), size));
+        } else if let Err(error) = on_disk(move || incoming.finish(now_ms())).await {
+            if matches!(error, BlobError::Wrong(_)) {
+                source.size(&job.id, true).await?;
+            }
+            return Err(error.into());
+        }
+        self.open = Some((session, source));
+        Ok(())
+    }
+
+    fn note_refusal(&mut self, session: SessionId, id: BlobId, error: &FetchError) {
+        let peer = &self.links[&session].peer;
+        let waits = || Obstacle::Waits(format!("{peer}: {error}"));
+        let (blob, why, longest) = match error {
+            FetchError::Missing => (Some(id), waits(), if peer.is_hub() { REST_LONG } else { REST_SHORT }),
+            FetchError::Busy | FetchError::Link(_) => (None, waits(), REST_SHORT),
+            FetchError::Store(error @ (BlobError::NoRoom(_) | BlobError::Disk(_))) => {
+                (Some(id), Obstacle::NoRoom(error.to_string()), REST_NO_ROOM)
+            }
+            FetchError::Store(_) => {
+                tracing::warn!(%peer, digest = %id.digest, %error, "a blob came wrong, and the node dropped it");
+                (Some(id), waits(), REST_WRONG)
+            }
+        };
+        let key = (session, blob);
+        let pause = self.rests.get(&key).map_or(REST_FIRST, |last| (last.pause * 2).min(longest));
+        let until = Instant::now() + pause.mul_f64(0.5 + random_fraction() / 2.0);
+        self.rests.insert(key, Rest { why, pause, until });
+    }
+
+    fn waits_for_room(&self, id: &BlobId) -> bool {
+        let mut rests = self.links.keys().filter_map(|session| self.rest(*session, id));
+        rests.any(|rest| matches!(rest.why, Obstacle::NoRoom(_)) && rest.until > Instant::now())
+    }
+
+    fn rest(&self, session: SessionId, id: &BlobId) -> Option<&Rest> {
+        let rests = [None, Some(id.clone())].into_iter().filter_map(|blob| self.rests.get(&(session, blob)));
+        rests.max_by_key(|rest| rest.until)
+    }
+}

@@ -1,0 +1,43 @@
+//! Further options of a node, and the store of its content.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use driftless_content::Content;
+use driftless_content::blobs::{Blobs, Limits};
+use driftless_content::plan::Planner;
+use tokio::sync::watch;
+
+use super::DaemonError;
+use crate::edge::Check;
+use crate::maintenance::content::Wanted;
+
+/// Directory of the blobs within the data directory.
+const CONTENT_DIR: &str = "content";
+
+/// Options beside those of a hub or an edge. Programs build those field by field, so they get no further ones.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Extras {
+    /// The command with which an edge checks its application.
+    pub check: Option<Check>,
+    /// How much of the disk the content of releases may take.
+    pub content: Limits,
+}
+
+/// The content of a node, before its task runs.
+pub(super) struct Keeping {
+    pub(super) content: Content,
+    pub(super) planner: Planner,
+    pub(super) wanted: watch::Sender<Option<Arc<Wanted>>>,
+}
+
+impl Keeping {
+    pub(super) fn open(data_dir: &Path, limits: Limits) -> Result<Self, DaemonError> {
+        let path = data_dir.join(CONTENT_DIR);
+        let failed = |source| DaemonError::File { path: path.clone(), source };
+        let content = Content::new(Blobs::open(&path, limits).map_err(failed)?);
+        let planner = Planner::open(Arc::clone(&content.blobs)).map_err(failed)?;
+        Ok(Self { content, planner, wanted: watch::Sender::default() })
+    }
+}

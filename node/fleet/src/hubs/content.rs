@@ -1,0 +1,106 @@
+//! Which hubs hold the content of a release. Each hub says so in its own register of the release's status.
+
+use std::collections::BTreeSet;
+
+use driftless_content::Digest;
+use driftless_content::release::{HELD_BY, Release};
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write, WriteError, merge_patch};
+use driftless_core::store::StoreError;
+use serde_json::{Value, json};
+
+/// State of content that only one of several hubs holds.
+pub const UNDER_REPLICATED: &str = "UnderReplicated";
+/// State of content that no hub holds any more.
+pub const LOST: &str = "Lost";
+/// State of content that two hubs hold, or the only one.
+pub const REPLICATED: &str = "Replicated";
+
+/// Returns the names of the hubs whose word counts.
+pub fn names(replica: &Replica) -> Result<BTreeSet<String>, StoreError> {
+    Ok(super::enrolled(replica)?.into_iter().map(|(name, _)| name).collect())
+}
+
+/// Returns the state of a release's content among these hubs, and its holders.
+pub fn replication<'r>(release: &'r Release, hubs: &BTreeSet<String>) -> (&'static str, Vec<&'r str>) {
+    let holders: Vec<&str> = release.holders().filter(|hub| hubs.contains(*hub)).collect();
+    let state = match holders.len() {
+        0 => LOST,
+        1 if hubs.len() > 1 => UNDER_REPLICATED,
+        _ => REPLICATED,
+    };
+    (state, holders)
+}
+
+/// Returns why a version has too few copies. A version whose content never came into the fleet needs none.
+pub fn shortage(
+    replica: &Replica,
+    namespace: &str,
+    app: &str,
+    version: &str,
+) -> Result<Option<String>, StoreError> {
+    let hubs = names(replica)?;
+    let releases = with_content(replica, namespace, |document| document.owner() == Some(app))?;
+    let short = releases.iter().filter(|release| release.version.version == version).find_map(|release| {
+        match replication(release, &hubs) {
+            (REPLICATED, _) => None,
+            (_, holders) => Some(holders.first().map_or("no hub".to_owned(), |hub| format!("only {hub}"))),
+        }
+    });
+    Ok(short.map(|holders| format!("{holders} holds the content of {app} {version}")))
+}
+
+/// Returns why a new release cannot stand: it gives the tag of an earlier release to another image.
+pub fn moved_tag(replica: &Replica, new: &Release) -> Result<Option<String>, StoreError> {
+    let images: Vec<(&str, Digest)> = new.images().collect();
+    if images.is_empty() {
+        return Ok(None);
+    }
+    let earlier = with_content(replica, &new.version.namespace, |_| true)?;
+    Ok(earlier.iter().find_map(|release| {
+        let is_moved =
+            |(url, digest): &(&str, Digest)| images.iter().any(|new| new.0 == *url && new.1 != *digest);
+        let (url, digest) = release.images().find(is_moved)?;
+        Some(format!("{url} is {digest} since release {}; give the other image another tag", release.name))
+    }))
+}
+
+/// Writes whether a hub holds the content of a release, unless the status says so already.
+pub fn note(
+    replica: &mut Replica,
+    release: &Release,
+    (hub, holds): (&str, bool),
+    (by, now_ms): (&str, u64),
+) -> Result<(), WriteError> {
+    let Ok(document) = Document::new(Kind::Release, &release.version.namespace, &release.name) else {
+        return Ok(());
+    };
+    let Some(view) = replica.get(&document)? else { return Ok(()) };
+    // An operator may have deleted the release, and made another of that name.
+    let is_same = Release::read(&view.resource).is_some_and(|now| now.artifacts == release.artifacts);
+    if !is_same || (view.resource["status"][HELD_BY][hub] == true) == holds {
+        return Ok(());
+    }
+    let mut resource = Value::clone(&view.resource);
+    merge_patch(&mut resource, &json!({"status": {HELD_BY: {hub: holds}}}));
+    let reason = format!("hub {hub} {} the content", if holds { "holds" } else { "lacks" });
+    replica
+        .write(Write { reason, ..Write::new(document, ChangeRequest::Put(resource), by, now_ms) })
+        .map(drop)
+}
+
+fn with_content(
+    replica: &Replica,
+    namespace: &str,
+    is_chosen: impl Fn(&Document) -> bool,
+) -> Result<Vec<Release>, StoreError> {
+    let mut documents = replica.names(Kind::Release, Some(namespace), &LabelSelector::new());
+    documents.retain(is_chosen);
+    let mut releases = vec![];
+    replica.get_each(&documents, &mut |view| {
+        releases
+            .extend(Release::has_content(&view.resource).then(|| Release::read(&view.resource)).flatten());
+        Ok(())
+    })?;
+    Ok(releases)
+}

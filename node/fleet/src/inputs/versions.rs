@@ -1,0 +1,82 @@
+//! The versions of apps that sites run or soon will. Nodes keep the content of these.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::Replica;
+use driftless_core::store::StoreError;
+use serde_json::Value;
+
+use super::{NamespaceInputs, Object, SiteFacts};
+
+/// Apps, each with a version.
+type Versions = BTreeSet<(String, String)>;
+
+impl NamespaceInputs {
+    /// Returns the `Release` resources.
+    pub fn releases(&self) -> impl Iterator<Item = &Arc<Value>> {
+        self.releases.iter().map(|release| &release.written)
+    }
+
+    /// Returns the apps whose sites wait for the content of a release.
+    pub fn waiting_apps(&self) -> impl Iterator<Item = &str> {
+        self.apps.iter().filter(|app| app.written["spec"]["waitForContent"] == true).map(|app| &*app.name)
+    }
+
+    /// Returns each version that a channel, a rollout, a profile or an override names.
+    pub fn named_versions(&self) -> Versions {
+        let mut named = Versions::new();
+        for app in &self.apps {
+            let channels = app.root["spec"]["channels"].as_object().into_iter().flatten();
+            // The spec of a rollout's target is its version.
+            let versions = channels.map(|(_, version)| version).chain(app.specs()).filter_map(Value::as_str);
+            named.extend(versions.map(|version| (app.name.clone(), version.to_owned())));
+        }
+        let layers = self
+            .profiles
+            .iter()
+            .chain(&self.selector_overrides)
+            .chain(self.site_overrides.values().flatten());
+        let fixed = layers.flat_map(Object::specs).flat_map(entries);
+        named.extend(
+            fixed.filter_map(|(app, entry)| Some((app.to_owned(), entry["version"].as_str()?.to_owned()))),
+        );
+        named
+    }
+
+    /// Returns the site as it will be after the next wave of each rollout, or `None` if none of them changes it.
+    pub fn after_next_waves(&self, site: &SiteFacts) -> Option<SiteFacts> {
+        let subject = site.subject();
+        let mut later = None;
+        for (.., moves) in self.moving() {
+            for near in moves.counting().filter(|found| found.nears(&subject)) {
+                if site.admitted(moves, &near.slot).is_none_or(|run| run.id != near.id) {
+                    later.get_or_insert_with(|| site.clone()).taken_up.insert(near.id.clone(), u64::MAX);
+                }
+            }
+        }
+        later
+    }
+}
+
+/// Returns the versions that the spec of a profile names, itself or by a channel.
+pub(crate) fn versions_in(replica: &Replica, namespace: &str, spec: &Value) -> Result<Versions, StoreError> {
+    let mut versions = Versions::new();
+    for (app, entry) in entries(spec) {
+        let version = match (entry["channel"].as_str(), Document::new(Kind::App, namespace, app)) {
+            (Some(channel), Ok(app)) => replica
+                .get(&app)?
+                .map(|app| app.resource["spec"]["channels"][channel].clone())
+                .unwrap_or_default(),
+            _ => entry["version"].clone(),
+        };
+        versions.extend(version.as_str().map(|version| (app.to_owned(), version.to_owned())));
+    }
+    Ok(versions)
+}
+
+/// Returns the entries of `spec.apps`, each with its app.
+fn entries(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    spec["apps"].as_array().into_iter().flatten().filter_map(|entry| Some((entry["app"].as_str()?, entry)))
+}

@@ -1,0 +1,185 @@
+//! `catalog` brings the content of releases into the fleet, lists and pins it, and reads it from a node.
+
+mod archive;
+mod gather;
+mod images;
+mod login;
+mod push;
+mod registry;
+mod workloads;
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use driftless_content::release::PINNED;
+use driftless_content::{Digest, Hasher};
+use driftless_core::name::Kind;
+use driftless_format::size::human_size;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
+
+use crate::cli::arguments::Intent;
+use crate::cli::client::context::Session;
+use crate::cli::client::query::Query;
+use crate::cli::client::resource_names::{Resource, parse_of_kind};
+use crate::cli::failure::Failure;
+use crate::cli::output::table::align;
+use crate::cli::output::{Output, note, print, render_objects};
+use crate::cli::whole_file::WholeFile;
+
+/// Bring charts, manifests and images to the sites, and read them there
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  driftless catalog push till.yaml --app till --version 1.0
+  driftless catalog list
+  driftless catalog list till.1.0
+  driftless catalog pin till.1.0 --reason 'for the way back'")]
+pub enum Catalog {
+    Push(push::Push),
+    /// Read a blob from the node that you ask, also while it is cut off
+    Fetch {
+        /// sha256:…, as `catalog list RELEASE` shows it
+        digest: Digest,
+        /// The file to write, or - for standard output. It gets its name only when it is whole and right
+        #[arg(long, short, value_name = "FILE")]
+        output: PathBuf,
+    },
+    /// List the releases with content and how much of it this node holds, or the blobs of one release
+    List {
+        /// A release, as in till.1.0
+        release: Option<String>,
+        /// json, yaml or jsonpath=TEMPLATE
+        #[arg(long, short, value_name = "FORM")]
+        output: Option<String>,
+    },
+    /// Let the hubs and all sites of its app fetch a release and keep it
+    Pin {
+        /// The release, as in till.1.0
+        release: String,
+        /// The reason and the dry run.
+        #[command(flatten)]
+        intent: Intent,
+    },
+    /// Take a pin back; the content then stays while it is needed or there is room
+    Unpin {
+        /// The release, as in till.1.0
+        release: String,
+        /// The reason and the dry run.
+        #[command(flatten)]
+        intent: Intent,
+    },
+}
+
+impl Catalog {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        match self {
+            Self::Push(push) => push.run(session).await,
+            Self::Fetch { digest, output } => fetch(session, digest, output).await,
+            Self::List { release, output } => list(session, release, output).await,
+            Self::Pin { release, intent } => pin(session, &release, true, &intent).await,
+            Self::Unpin { release, intent } => pin(session, &release, false, &intent).await,
+        }
+    }
+}
+
+async fn fetch(session: &Session, digest: Digest, output: PathBuf) -> Result<(), Failure> {
+    let mut download =
+        session.client.download(content(session).segment(&digest.to_string()).as_str()).await?;
+    let mut file = (output.as_os_str() != "-").then(|| WholeFile::create(&output, 0o666)).transpose()?;
+    let bar = progress_bar(download.size().unwrap_or_default());
+    let mut hasher = Hasher::default();
+    while let Some(bytes) = download.next().await? {
+        hasher.update(&bytes);
+        bar.inc(bytes.len() as u64);
+        match &mut file {
+            Some(file) => file.write(&bytes)?,
+            None => print::bytes(&bytes)?,
+        }
+    }
+    if hasher.digest() != digest {
+        return Err(Failure::Refused(format!("the node sent bytes with the digest {}", hasher.digest())));
+    }
+    file.map_or(Ok(()), WholeFile::finish)
+}
+
+async fn list(session: &Session, release: Option<String>, output: Option<String>) -> Result<(), Failure> {
+    let output = Output::parse(output.as_deref().unwrap_or_default())?;
+    let release = release.map(|release| parse_of_kind(&release, Kind::Release)).transpose()?;
+    let mut answer = session.get(&content(session).with_some("release", release.as_deref())).await?;
+    if let Some(release) = &release {
+        let none = || Failure::Refused(format!("this node knows no content of release {release}"));
+        answer = answer["items"].get(0).cloned().ok_or_else(none)?;
+    }
+    if !output.wants_table() {
+        return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+    }
+    if release.is_none() && items(&answer["items"]).next().is_none() {
+        note::note(&format!("This node knows no content in namespace {}.", session.namespace));
+        return Ok(());
+    }
+    print::out(&if release.is_some() { blobs_text(&answer) } else { releases_text(&answer) })
+}
+
+async fn pin(session: &Session, release: &str, pins: bool, intent: &Intent) -> Result<(), Failure> {
+    let name = parse_of_kind(release, Kind::Release)?;
+    let releases = Resource::of_kind(Kind::Release);
+    let patch = json!({"metadata": {"annotations": {PINNED: pins.then_some("true")}}});
+    session.merge_patch(&intent.on(releases.path(Some(&session.namespace), Some(&name))), &patch).await?;
+    let done = if pins { "pinned" } else { "unpinned" };
+    print::out(&format!("{} {done}{}\n", releases.reported(&name), intent.suffix()))
+}
+
+fn releases_text(answer: &Value) -> String {
+    let rows = items(&answer["items"]).map(|release| {
+        let here = match text(&release["state"]) {
+            state @ ("Complete" | "Invalid") => state.to_owned(),
+            state => format!("{state} {}%", release["percent"]),
+        };
+        let hubs = format!("{} ({})", text(&release["replication"]), items(&release["hubs"]).count());
+        let [name, need, message] = ["name", "need", "message"].map(|field| text(&release[field]).to_owned());
+        vec![name, size(&release["bytes"]), here, need, hubs, message]
+    });
+    table(&["NAME", "SIZE", "HERE", "KEPT AS", "HUBS", "MESSAGE"], rows)
+}
+
+fn blobs_text(release: &Value) -> String {
+    let rows = items(&release["blobs"]).map(|blob| {
+        let artifact = items(&release["artifacts"]).find(|artifact| artifact["digest"] == blob["digest"]);
+        let named = artifact.and_then(|artifact| artifact.get("name").or(artifact.get("url")));
+        vec![
+            text(&blob["digest"]).to_owned(),
+            size(blob.get("size").unwrap_or(&blob["heldBytes"])),
+            (if blob["isHeld"] == true { "yes" } else { "no" }).to_owned(),
+            text(named.unwrap_or(&blob["mediaType"])).to_owned(),
+        ]
+    });
+    table(&["DIGEST", "SIZE", "HERE", "WHAT"], rows)
+}
+
+fn table(heads: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    align(&[heads.iter().map(ToString::to_string).collect()].into_iter().chain(rows).collect::<Vec<_>>())
+}
+
+/// Returns a bar on standard error, which shows only at a terminal and goes away at its end.
+fn progress_bar(bytes: u64) -> ProgressBar {
+    let line = "{wide_bar} {decimal_bytes} of {decimal_total_bytes}, {decimal_bytes_per_sec}, {eta} left";
+    let style = ProgressStyle::with_template(line).expect("the template is valid");
+    ProgressBar::new(bytes).with_style(style).with_finish(indicatif::ProgressFinish::AndClear)
+}
+
+fn content(session: &Session) -> Query {
+    Query::new("/v1/content").segment(&session.namespace)
+}
+
+fn size(bytes: &Value) -> String {
+    human_size(bytes.as_u64().unwrap_or_default())
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

@@ -1,0 +1,264 @@
+//! Finds the artifacts of a new release and all blobs below them. It reads manifests, and leaves layers where they are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use driftless_content::Digest;
+use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, Manifest, Platforms, Reference};
+use driftless_content::release::Artifact;
+
+use super::archive::{self, Archive, Found};
+use super::images::{Bytes, Images};
+use super::registry::Registry;
+use super::workloads;
+use crate::cli::failure::Failure;
+use crate::cli::output::note::note;
+
+/// Media type of a packed Helm chart.
+const CHART: &str = "application/vnd.cncf.helm.chart.content.v1.tar+gzip";
+/// Most indexes above each other.
+const DEPTH_MAX: usize = 8;
+
+/// What an operator asks to push.
+pub(super) struct Order {
+    pub(super) sources: Vec<String>,
+    pub(super) app: String,
+    pub(super) platforms: Platforms,
+    pub(super) values: Vec<PathBuf>,
+    pub(super) takes_images: bool,
+    pub(super) is_plain: bool,
+    /// The images of earlier releases, by reference.
+    pub(super) known: BTreeMap<String, Known>,
+}
+
+/// An image of an earlier release.
+pub(super) struct Known {
+    pub(super) image: Artifact,
+    pub(super) signatures: Vec<Artifact>,
+    /// Whether the hub holds it for the wanted platforms.
+    pub(super) is_held: bool,
+}
+
+/// The content of a new release.
+#[derive(Default)]
+pub(super) struct Gathered {
+    pub(super) artifacts: Vec<Artifact>,
+    pub(super) blobs: BTreeMap<Digest, Blob>,
+}
+
+/// A blob that the command can send.
+pub(super) struct Blob {
+    pub(super) size: u64,
+    pub(super) open: Box<dyn FnOnce() -> Result<Bytes, Failure> + Send>,
+}
+
+struct Gathering<'a> {
+    order: &'a Order,
+    gathered: Gathered,
+    /// The images that manifests and charts name, each with the first source that does.
+    named: BTreeMap<Reference, String>,
+}
+
+/// Reads all sources, and then the images that they name and do not bring themselves.
+pub(super) fn gather(order: &Order) -> Result<Gathered, Failure> {
+    let mut all = Gathering { order, gathered: Gathered::default(), named: BTreeMap::new() };
+    for source in &order.sources {
+        let is_reference = source.contains([':', '@']) && !source.starts_with(['.', '/']);
+        if is_reference && !Path::new(source).exists() {
+            let text = ["oci://", "docker://"].iter().find_map(|scheme| source.strip_prefix(scheme));
+            // Helm gives a tag `_` for the `+` of a version.
+            let reference = text.unwrap_or(source).replace('+', "_").parse();
+            all.pull(
+                &reference.map_err(|error| Failure::Usage(format!("there is no such file, and {error}")))?,
+                true,
+            )?;
+        } else {
+            all.read(source)?;
+        }
+    }
+    for (reference, source) in std::mem::take(&mut all.named) {
+        let way = "--no-images leaves it out";
+        all.pull(&reference, false).map_err(|failure| {
+            Failure::Refused(format!("{source} names {reference}: {}; {way}", failure.causes()))
+        })?;
+    }
+    Ok(all.gathered)
+}
+
+impl Gathering<'_> {
+    fn read(&mut self, source: &str) -> Result<(), Failure> {
+        let path = Path::new(source);
+        let failed = |error| Failure::io("read", source, error);
+        match archive::identify(path).map_err(failed)? {
+            Found::Images(archive) => self.take_archive(source, archive),
+            Found::ChartFolder => {
+                let dir = Arc::new(tempfile::tempdir().map_err(failed)?);
+                let packed = workloads::pack_chart(path, dir.path())?;
+                self.render(source, &packed)?;
+                self.take_file(&packed, CHART, Some(dir))
+            }
+            Found::Chart => self.render(source, path).and_then(|()| self.take_file(path, CHART, None)),
+            Found::Manifests if self.order.takes_images => {
+                self.note_images(source, &std::fs::read(path).map_err(failed)?)?;
+                self.take_file(path, "application/yaml", None)
+            }
+            Found::Manifests => self.take_file(path, "application/yaml", None),
+            Found::File => self.take_file(path, "application/octet-stream", None),
+        }
+    }
+
+    /// Adds a file as it is. `dir` stays until the file is sent.
+    fn take_file(
+        &mut self,
+        path: &Path,
+        media_type: &str,
+        dir: Option<Arc<tempfile::TempDir>>,
+    ) -> Result<(), Failure> {
+        let path = path.to_owned();
+        let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+        let failed = |path: &Path, error| Failure::io("read", path.display().to_string(), error);
+        let (digest, size) =
+            File::open(&path).and_then(Digest::of_reader).map_err(|error| failed(&path, error))?;
+        let open = move || {
+            let file = File::open(&path).map_err(|error| failed(&path, error))?;
+            drop(dir);
+            Ok(Box::new(file) as Bytes)
+        };
+        self.gathered.blobs.insert(digest, Blob { size, open: Box::new(open) });
+        let descriptor = Descriptor { media_type: media_type.to_owned(), digest, size: Some(size) };
+        self.add(Artifact { name, ..descriptor.into() });
+        Ok(())
+    }
+
+    fn take_archive(&mut self, source: &str, mut archive: Archive) -> Result<(), Failure> {
+        let images = archive.images().map_err(|error| Failure::io("read the images in", source, error))?;
+        let archive: Arc<dyn Images> = Arc::new(archive);
+        for (descriptor, reference) in images {
+            if reference.is_none() {
+                note(&format!(
+                    "Warning: {source} gives {} no name, so only its digest finds it",
+                    descriptor.digest
+                ));
+            }
+            self.walk(&archive, &descriptor, 0)?;
+            self.add(Artifact { url: reference.map(|reference| reference.to_string()), ..descriptor.into() });
+        }
+        Ok(())
+    }
+
+    /// Adds an image or a chart of a registry with its signatures. `is_source` says that the operator named it.
+    fn pull(&mut self, reference: &Reference, is_source: bool) -> Result<(), Failure> {
+        let url = reference.to_string();
+        if self.gathered.artifacts.iter().any(|artifact| artifact.url.as_ref() == Some(&url)) {
+            return Ok(());
+        }
+        let known = self.order.known.get(&url);
+        if let Some(known) = known.filter(|_| reference.digest.is_none()) {
+            note(&format!("{url} stays {}, as in an earlier release", known.image.descriptor.digest));
+        }
+        // A source may be a chart, whose images only its bytes tell.
+        if let Some(known) = known.filter(|known| known.is_held && !is_source) {
+            [&known.image]
+                .into_iter()
+                .chain(&known.signatures)
+                .for_each(|artifact| self.add(artifact.clone()));
+            return Ok(());
+        }
+        let registry = Arc::new(Registry::of(reference, self.order.is_plain)?);
+        let digest = reference.digest.or(known.map(|known| known.image.descriptor.digest));
+        let wanted = digest.map(String::from).or(reference.tag.clone()).unwrap_or_default();
+        let top =
+            registry.find(&wanted)?.ok_or_else(|| Failure::Refused(format!("the registry has no {url}")))?;
+        let images: Arc<dyn Images> = registry.clone();
+        let manifest = self.walk(&images, &top, 0)?;
+        self.add(Artifact { url: Some(url.clone()), ..top.clone().into() });
+        let children: Vec<&Descriptor> = manifest.children(&self.order.platforms).collect();
+        for subject in [&top].into_iter().chain(children.iter().copied().filter(|child| child.is_manifest()))
+        {
+            for (descriptor, found) in registry.referrers(subject.digest)? {
+                self.walk(&images, &descriptor, 0)?;
+                self.add(Artifact { url: Some(found), subject: Some(top.digest), ..descriptor.into() });
+            }
+        }
+        let chart =
+            children.iter().find(|child| child.media_type == CHART).filter(|_| self.order.takes_images);
+        let Some(chart) = chart else { return Ok(()) };
+        let failed = |error| Failure::io("copy", &url, error);
+        let mut copy = tempfile::Builder::new().suffix(".tgz").tempfile().map_err(failed)?;
+        io::copy(&mut images.open(chart)?.take(chart.size.unwrap_or_default()), &mut copy).map_err(failed)?;
+        self.render(&url, copy.path())
+    }
+
+    /// Adds a manifest and the blobs below it.
+    fn walk(
+        &mut self,
+        images: &Arc<dyn Images>,
+        top: &Descriptor,
+        depth: usize,
+    ) -> Result<Manifest, Failure> {
+        let refused = |why: &str| Failure::Refused(format!("manifest {}: {why}", top.digest));
+        let mut bytes = vec![];
+        images
+            .open(top)?
+            .take(MANIFEST_BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .map_err(|error| refused(&error.to_string()))?;
+        if Digest::of(&bytes) != top.digest {
+            return Err(refused("its source gave other bytes"));
+        }
+        let manifest = Manifest::parse(&bytes).map_err(|why| refused(&why))?;
+        let [has, wanted] = [&manifest.platforms(), &self.order.platforms];
+        if !has.is_empty() && !wanted.is_empty() && has.is_disjoint(wanted) {
+            return Err(refused(&format!(
+                "it is only for {}",
+                Vec::from_iter(has.iter().cloned()).join(", ")
+            )));
+        }
+        let size = bytes.len() as u64;
+        self.gathered
+            .blobs
+            .insert(top.digest, Blob { size, open: Box::new(|| Ok(Box::new(io::Cursor::new(bytes)))) });
+        for child in manifest.children(wanted) {
+            match child.size {
+                _ if self.gathered.blobs.contains_key(&child.digest) => {}
+                _ if child.is_manifest() && depth < DEPTH_MAX => drop(self.walk(images, child, depth + 1)?),
+                Some(size) if !child.is_manifest() => {
+                    let (images, blob) = (Arc::clone(images), child.clone());
+                    self.gathered
+                        .blobs
+                        .insert(child.digest, Blob { size, open: Box::new(move || images.open(&blob)) });
+                }
+                _ => {
+                    return Err(refused(
+                        "it names a blob without a size, or too many indexes stand above it",
+                    ));
+                }
+            }
+        }
+        Ok(manifest)
+    }
+
+    fn render(&mut self, source: &str, chart: &Path) -> Result<(), Failure> {
+        if !self.order.takes_images {
+            return Ok(());
+        }
+        self.note_images(source, &workloads::render_chart(chart, &self.order.app, &self.order.values)?)
+    }
+
+    fn note_images(&mut self, source: &str, manifests: &[u8]) -> Result<(), Failure> {
+        let images: BTreeSet<Reference> = workloads::images(source, manifests)?;
+        for image in images {
+            self.named.entry(image).or_insert_with(|| source.to_owned());
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, artifact: Artifact) {
+        if !self.gathered.artifacts.contains(&artifact) {
+            self.gathered.artifacts.push(artifact);
+        }
+    }
+}

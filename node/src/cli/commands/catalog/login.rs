@@ -1,0 +1,134 @@
+//! The operator's logins at registries, as `docker login`, `podman login` and `helm registry login` keep them.
+
+use std::io::{ErrorKind, Write as _};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use driftless_content::oci::{DEFAULT_REGISTRY, Reference};
+use serde_json::Value;
+
+use super::text;
+use crate::cli::failure::Failure;
+
+/// The name under which Docker keeps the login of its default registry.
+const DEFAULT_KEY: &str = "https://index.docker.io/v1/";
+
+/// A login.
+pub(super) enum Login {
+    /// User and password, in base64 with a colon between them.
+    Password(String),
+    /// A refresh token of OAuth 2.
+    Token(String),
+}
+
+impl Login {
+    /// Returns the header for Basic authentication.
+    pub(super) fn basic(&self) -> Option<String> {
+        match self {
+            Self::Password(encoded) => Some(format!("Basic {encoded}")),
+            Self::Token(_) => None,
+        }
+    }
+}
+
+/// Returns the first login for the registry of an image.
+pub(super) fn of(reference: &Reference) -> Result<Option<Login>, Failure> {
+    for path in files() {
+        let failed = |error| Failure::io("read the logins in", path.display().to_string(), error);
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            bytes => bytes.map_err(failed)?,
+        };
+        let config: Value = serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?;
+        if let Some(login) = in_config(&config, reference)? {
+            return Ok(Some(login));
+        }
+    }
+    Ok(None)
+}
+
+fn files() -> impl Iterator<Item = PathBuf> {
+    let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let settings = set("XDG_CONFIG_HOME").or(set("HOME").map(|home| home.join(".config")));
+    let docker = set("DOCKER_CONFIG").or(set("HOME").map(|home| home.join(".docker")));
+    let files = [
+        set("REGISTRY_AUTH_FILE"),
+        docker.map(|dir| dir.join("config.json")),
+        set("XDG_RUNTIME_DIR").map(|dir| dir.join("containers/auth.json")),
+        settings.as_ref().map(|dir| dir.join("containers/auth.json")),
+        set("HELM_REGISTRY_CONFIG").or(settings.map(|dir| dir.join("helm/registry/config.json"))),
+    ];
+    files.into_iter().flatten()
+}
+
+fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, Failure> {
+    let server = if reference.registry == DEFAULT_REGISTRY { DEFAULT_KEY } else { &reference.registry };
+    if let Some(helper) = config["credHelpers"][server].as_str().or(config["credsStore"].as_str())
+        && let Some(login) = from_helper(helper, server)?
+    {
+        return Ok(Some(login));
+    }
+    // Podman keeps logins for parts of a registry too, and the longest one decides.
+    let name = format!("{}/{}/", reference.registry, reference.repository);
+    let fits = |key: &str| match key.split_once("://") {
+        Some((_, rest)) => key == server || rest.split('/').next() == Some(&*reference.registry),
+        None => name.starts_with(&format!("{key}/")),
+    };
+    let entries = config["auths"].as_object().into_iter().flatten();
+    let entry = entries.filter(|(key, _)| fits(key)).max_by_key(|(key, _)| key.len()).map(|(_, entry)| entry);
+    let field = |name| entry.map(|entry| text(&entry[name]).to_owned()).filter(|value| !value.is_empty());
+    Ok(field("identitytoken").map(Login::Token).or(field("auth").map(Login::Password)))
+}
+
+/// Asks a credential helper. One that has no login for the server ends with an error.
+fn from_helper(helper: &str, server: &str) -> Result<Option<Login>, Failure> {
+    let program = format!("docker-credential-{helper}");
+    let failed = |error| Failure::io("run", &program, error);
+    let mut child = Command::new(&program)
+        .arg("get")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .map_err(failed)?;
+    child.stdin.take().map_or(Ok(()), |mut input| input.write_all(server.as_bytes())).map_err(failed)?;
+    let output = child.wait_with_output().map_err(failed)?;
+    if !output.status.success() {
+        return Ok(None);
+    }
+    let said: Value = serde_json::from_slice(&output.stdout).map_err(|error| failed(error.into()))?;
+    Ok(match (text(&said["Username"]), text(&said["Secret"])) {
+        (_, "") => None,
+        ("<token>", token) => Some(Login::Token(token.to_owned())),
+        (user, password) => Some(Login::Password(STANDARD.encode(format!("{user}:{password}")))),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_login_goes_to_its_own_registry_alone() {
+        let config = json!({"auths": {
+            DEFAULT_KEY: {"auth": "hub"}, "r.example": {"auth": "all"}, "r.example/shop": {"auth": "shop"},
+            "https://old.example/v2/": {"auth": "old"}, "empty.example": {},
+        }});
+        for (image, login) in [
+            ("redis", Some("hub")),
+            ("r.example/shop/till", Some("shop")),
+            ("r.example/shopping", Some("all")),
+            ("old.example/a", Some("old")),
+            ("r.example.net/a", None),
+            ("r.example:5000/a", None),
+            ("empty.example/a", None),
+        ] {
+            let found = in_config(&config, &image.parse().unwrap()).unwrap().and_then(|login| login.basic());
+            assert_eq!(found, login.map(|login| format!("Basic {login}")), "{image}");
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! `catalog push` sends the blobs that a hub lacks, and then makes the release.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use driftless_content::oci::Platforms;
+use driftless_content::release::{Artifact, Release};
+use driftless_content::{Digest, on_disk};
+use driftless_core::name::{Document, Kind};
+use driftless_fleet::hubs::content::UNDER_REPLICATED;
+use driftless_format::import::name_suffix;
+use driftless_format::size::human_size;
+use indicatif::ProgressBar;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::{Instant, sleep};
+
+use super::gather::{Blob, Gathered, Known, Order, gather};
+use super::{content, items, progress_bar, size, text};
+use crate::cli::arguments::Intent;
+use crate::cli::client::context::Session;
+use crate::cli::client::resource_names::Resource;
+use crate::cli::failure::Failure;
+use crate::cli::output::{note, print};
+
+/// Bytes that the command reads from a source at a time.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Most digests in one question to the hub, which hashes each blob that it has not read since its start.
+const OFFERED_MAX: usize = 16;
+/// Longest wait until the hub says that it holds the release.
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Make a release from files, images and charts, with the images that they name
+///
+/// The command reads registries with the logins of Docker or Podman, and needs helm to find the images of a chart. A tag
+/// that an earlier release of the namespace has named keeps its digest. The command ends when the hub has everything on
+/// its disk.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  driftless catalog push till.yaml --app till --version 1.0
+  driftless catalog push registry.example/shop/till:1.1 --app till --version 1.1
+  driftless catalog push till-1.2.0.tgz --values stores.yaml --app till --version 1.2
+  driftless catalog push till.yaml saved.tar --platform linux/arm64 --app till --version 1.3")]
+pub struct Push {
+    /// Any file, Kubernetes manifests, a chart, an image or chart in a registry, or images from `docker save`
+    #[arg(required = true, value_name = "FILE|IMAGE|CHART")]
+    pub sources: Vec<String>,
+    /// The app. A new one gets the channel stable at this version; the channels of others stay
+    #[arg(long, value_name = "NAME")]
+    pub app: String,
+    /// The version
+    #[arg(long, value_name = "VERSION")]
+    pub version: String,
+    /// Take only these platforms of images, as in linux/arm64 [default: all]
+    #[arg(long = "platform", value_name = "OS/ARCH", value_delimiter = ',', value_parser = platform)]
+    pub platforms: Vec<String>,
+    /// Values with which helm renders a chart to find its images; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub values: Vec<PathBuf>,
+    /// Leave out the images that manifests and charts name
+    #[arg(long)]
+    pub no_images: bool,
+    /// Read registries without TLS; those on this machine may always lack it
+    #[arg(long)]
+    pub plain_http: bool,
+    /// The reason and the dry run.
+    #[command(flatten)]
+    pub intent: Intent,
+}
+
+impl Push {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let name = format!("{}.{}", self.app, name_suffix(&self.version));
+        Document::new(Kind::App, &session.namespace, &self.app)
+            .and_then(|_| Document::new(Kind::Release, &session.namespace, &name))
+            .map_err(|error| {
+                Failure::Usage(format!("--app and --version give no name for a release: {error}"))
+            })?;
+        // The hub checks the caller's right before the command reads anything.
+        missing(session, &[]).await?;
+        let platforms: Platforms = self.platforms.iter().cloned().collect();
+        let order = Order {
+            known: known(session, &platforms).await?,
+            sources: self.sources.clone(),
+            app: self.app.clone(),
+            platforms,
+            values: self.values.clone(),
+            takes_images: !self.no_images,
+            is_plain: self.plain_http,
+        };
+        let gathered = on_disk(move || gather(&order)).await?;
+        let releases = Resource::of_kind(Kind::Release);
+        let collection = releases.path(Some(&session.namespace), None);
+        let wanted = self.resource(&name, &gathered);
+        let there = self.existing(session, &wanted).await?;
+        if there.is_none() {
+            session.post(&collection.clone().with("dryRun", "All"), &wanted).await?;
+        }
+        let verb = if there.is_some() { "unchanged" } else { "created" };
+        let name = there.clone().unwrap_or(name);
+        if self.intent.dry_run().is_some() {
+            let named =
+                gathered.artifacts.iter().filter_map(|found| found.name.as_ref().or(found.url.as_ref()));
+            let named: String = named.map(|name| format!("  {name}\n")).collect();
+            return print::out(&format!(
+                "{} {verb}{}\n{named}",
+                releases.reported(&name),
+                self.intent.suffix()
+            ));
+        }
+        let sent = send(session, gathered.blobs).await?;
+        if there.is_none() {
+            session.post(&self.intent.on(collection), &wanted).await?;
+        }
+        let held = held(session, &name).await?;
+        self.make_app(session).await?;
+        print::out(&format!(
+            "{} {verb}: {}, {} sent\n",
+            releases.reported(&name),
+            size(&held["bytes"]),
+            human_size(sent)
+        ))?;
+        if held["replication"] == UNDER_REPLICATED {
+            note::note("Only this hub holds it yet. `driftless catalog list` shows when another one does.");
+        }
+        Ok(())
+    }
+
+    fn resource(&self, name: &str, gathered: &Gathered) -> Value {
+        let digest = gathered.artifacts.first().map(|first| first.descriptor.digest);
+        let mut spec = json!({"app": self.app, "version": self.version, "digest": digest, "artifacts": gathered.artifacts});
+        if !self.platforms.is_empty() {
+            spec["platforms"] = json!(self.platforms.iter().collect::<BTreeSet<_>>());
+        }
+        json!({"metadata": {"name": name}, "spec": spec})
+    }
+
+    /// Returns the name of this version's release, if it exists. The push then only brings its content.
+    async fn existing(&self, session: &Session, wanted: &Value) -> Result<Option<String>, Failure> {
+        let all = session
+            .list(&Resource::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
+            .await?;
+        let is_it =
+            |found: &&Value| found["spec"]["app"] == self.app && found["spec"]["version"] == self.version;
+        let Some(there) = items(&all["items"]).find(is_it) else { return Ok(None) };
+        let name = text(&there["metadata"]["name"]);
+        let read = Release::read(there).map(|release| release.artifacts).unwrap_or_default();
+        let is_named = |artifact: &&Value| {
+            read.iter().any(|found| artifact["digest"] == found.descriptor.digest.to_string())
+        };
+        let other =
+            items(&wanted["spec"]["artifacts"]).find(|found| found["subject"].is_null() && !is_named(found));
+        match other {
+            None => Ok(Some(name.to_owned())),
+            Some(other) => Err(Failure::Refused(format!(
+                "release {name} exists without this {}, and cannot change: push another version. Nothing was sent.",
+                text(other.get("name").or(other.get("url")).unwrap_or(&other["digest"]))
+            ))),
+        }
+    }
+
+    async fn make_app(&self, session: &Session) -> Result<(), Failure> {
+        let apps = Resource::of_kind(Kind::App);
+        let app = json!({"metadata": {"name": self.app}, "spec": {"channels": {"stable": self.version}}});
+        match session.post(&self.intent.on(apps.path(Some(&session.namespace), None)), &app).await {
+            Err(failure) if failure.is_already_there() => Ok(()),
+            made => made.and_then(|_| print::out(&format!("{} created\n", apps.reported(&self.app)))),
+        }
+    }
+}
+
+/// Returns the images of earlier releases by their reference.
+async fn known(session: &Session, platforms: &Platforms) -> Result<BTreeMap<String, Known>, Failure> {
+    let mut known = BTreeMap::<String, Known>::new();
+    for release in items(&session.get(&content(session)).await?["items"]) {
+        let unknown = |error: serde_json::Error| Failure::answer("the list of content", error.to_string());
+        let artifacts = Vec::<Artifact>::deserialize(&release["artifacts"]).map_err(unknown)?;
+        let held = Platforms::deserialize(&release["platforms"]).map_err(unknown)?;
+        let has_platforms = held.is_empty() || (!platforms.is_empty() && platforms.is_subset(&held));
+        let is_held = has_platforms && release["state"] == "Complete";
+        for image in
+            artifacts.iter().filter(|found| found.descriptor.is_manifest() && found.subject.is_none())
+        {
+            let Some(url) = image.url.clone().filter(|url| known.get(url).is_none_or(|other| !other.is_held))
+            else {
+                continue;
+            };
+            let signs = |found: &&Artifact| found.subject == Some(image.descriptor.digest);
+            let signatures = artifacts.iter().filter(signs).cloned().collect();
+            known.insert(url, Known { image: image.clone(), signatures, is_held });
+        }
+    }
+    Ok(known)
+}
+
+/// Sends the blobs that the hub lacks, and returns their bytes.
+async fn send(session: &Session, mut blobs: BTreeMap<Digest, Blob>) -> Result<u64, Failure> {
+    let mut lacking = vec![];
+    for digests in blobs.keys().copied().collect::<Vec<_>>().chunks(OFFERED_MAX) {
+        lacking
+            .extend(missing(session, digests).await?.iter().filter_map(|digest| blobs.remove_entry(digest)));
+    }
+    let bytes = lacking.iter().fold(0, |sum, (_, blob)| blob.size.saturating_add(sum));
+    let bar = progress_bar(bytes);
+    for (digest, blob) in lacking {
+        send_blob(session, digest, blob, bar.clone()).await?;
+    }
+    Ok(bytes)
+}
+
+async fn missing(session: &Session, digests: &[Digest]) -> Result<Vec<Digest>, Failure> {
+    let answer = session.post(&content(session), &json!({"digests": digests})).await?;
+    Vec::deserialize(&answer["missing"]).map_err(|error| Failure::answer("a push", error.to_string()))
+}
+
+/// Passes a blob from its source to the hub, which checks its digest.
+async fn send_blob(session: &Session, digest: Digest, blob: Blob, bar: ProgressBar) -> Result<(), Failure> {
+    let path = content(session).segment(&digest.to_string()).with("size", &blob.size.to_string());
+    let (mut pipe, end) = tokio::io::duplex(CHUNK_BYTES);
+    let runtime = tokio::runtime::Handle::current();
+    let pump = on_disk(move || {
+        let mut source = (blob.open)()?;
+        let mut buffer = vec![0; CHUNK_BYTES];
+        loop {
+            let read = source
+                .read(&mut buffer)
+                .map_err(|source| Failure::io("read", format!("blob {digest}"), source))?;
+            // A hub that takes no more bytes gives the reason itself.
+            if read == 0 || runtime.block_on(pipe.write_all(&buffer[..read])).is_err() {
+                return Ok::<(), Failure>(());
+            }
+            bar.inc(read as u64);
+        }
+    });
+    let (pumped, pushed) = tokio::join!(pump, session.client.upload(path.as_str(), end));
+    pumped.and(pushed.map(drop).map_err(Failure::from))
+}
+
+/// Waits until the hub has told the fleet that it holds a release.
+async fn held(session: &Session, name: &str) -> Result<Value, Failure> {
+    let ends = Instant::now() + PATIENCE;
+    loop {
+        let release = session.get(&content(session).with("release", name)).await?["items"][0].clone();
+        if release["state"] == "Complete" && items(&release["hubs"]).next().is_some() {
+            return Ok(release);
+        }
+        if Instant::now() >= ends || release["state"] == "Invalid" {
+            let why = text(&release["message"]);
+            return Err(Failure::TimedOut(format!(
+                "release {name} exists, but the hub does not hold all its content. {why}"
+            )));
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+fn platform(text: &str) -> Result<String, &'static str> {
+    let text = text.trim().to_lowercase();
+    // Variants of an architecture count as one.
+    let ([os, architecture] | [os, architecture, _]) = text.split('/').collect::<Vec<_>>()[..] else {
+        return Err("write the system and the architecture, as in linux/arm64");
+    };
+    let architecture = match architecture {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    };
+    Ok(format!("{os}/{architecture}"))
+}

@@ -1,0 +1,326 @@
+//! Reads one repository of a registry, by the OCI distribution specification 1.1.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use driftless_content::Digest;
+use driftless_content::oci::{DEFAULT_REGISTRY, Descriptor, MANIFEST_BYTES_MAX, MANIFESTS, Reference};
+use serde::Deserialize as _;
+use serde_json::Value;
+use ureq::http::Response;
+use ureq::tls::{Certificate, TlsConfig};
+use ureq::{Agent, Body};
+
+use super::images::{Bytes, Images};
+use super::login::{self, Login};
+use super::{items, text};
+use crate::cli::failure::Failure;
+
+/// Longest wait for a connection, and for the next bytes.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Tags under which cosign keeps signatures and attestations, behind the digest of their image.
+const COSIGN_TAGS: [&str; 2] = [".sig", ".att"];
+/// Most pages of one list of referrers.
+const PAGES_MAX: usize = 16;
+
+/// A repository.
+pub(super) struct Registry {
+    agent: Agent,
+    reference: Reference,
+    /// Scheme and host.
+    origin: String,
+    authorization: Mutex<Option<String>>,
+    /// The manifest that was found last. Registries limit how many a client may ask for.
+    last: Mutex<Option<(Digest, Vec<u8>)>>,
+}
+
+impl Registry {
+    /// Makes a client. A registry on this machine may lack TLS, and needs no proxy.
+    pub(super) fn of(reference: &Reference, is_plain: bool) -> Result<Self, Failure> {
+        let host =
+            if reference.registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { &reference.registry };
+        let name =
+            host.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(host, |(name, _)| name);
+        let is_local = name == "localhost"
+            || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let roots = rustls_native_certs::load_native_certs().certs;
+        let tls = TlsConfig::builder()
+            .root_certs(roots.iter().map(|root| Certificate::from_der(root).to_owned()).into())
+            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = Agent::config_builder()
+            .tls_config(tls.build())
+            .proxy(ureq::Proxy::try_from_env().filter(|_| !is_local))
+            .http_status_as_error(false)
+            .user_agent(concat!("driftless/", env!("CARGO_PKG_VERSION")))
+            .redirect_auth_headers(ureq::config::RedirectAuthHeaders::Never)
+            .timeout_connect(Some(PATIENCE))
+            .timeout_per_read(Some(PATIENCE));
+        let agent = config.build().new_agent();
+        let is_plain = is_plain || (is_local && agent.get(format!("https://{host}/v2/")).call().is_err());
+        let origin = format!("{}://{host}", if is_plain { "http" } else { "https" });
+        Ok(Self {
+            agent,
+            reference: reference.clone(),
+            origin,
+            authorization: Mutex::default(),
+            last: Mutex::default(),
+        })
+    }
+
+    /// Returns the manifest under a tag or a digest, if there is one.
+    pub(super) fn find(&self, name: &str) -> Result<Option<Descriptor>, Failure> {
+        let Some(response) = self.get(&self.path("manifests", name))? else { return Ok(None) };
+        let said = response.body().mime_type().unwrap_or_default().to_owned();
+        let bytes = self.whole(response)?;
+        let digest = Digest::of(&bytes);
+        if name.parse().is_ok_and(|wanted: Digest| wanted != digest) {
+            return Err(self.refusal(&format!("gave other bytes for {name}")));
+        }
+        let own = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
+        let media_type = [text(&own["mediaType"]), &said].into_iter().find(|found| MANIFESTS.contains(found));
+        let media_type = media_type
+            .ok_or_else(|| self.refusal(&format!("gave {said:?} for {name}, which is no image")))?;
+        let descriptor =
+            Descriptor { media_type: media_type.to_owned(), digest, size: Some(bytes.len() as u64) };
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some((digest, bytes));
+        Ok(Some(descriptor))
+    }
+
+    /// Returns the signatures and other artifacts that belong to a manifest, each with its reference.
+    pub(super) fn referrers(&self, subject: Digest) -> Result<Vec<(Descriptor, String)>, Failure> {
+        let named = |tag, digest| Reference { tag, digest, ..self.reference.clone() }.to_string();
+        let mut found = vec![];
+        let mut tags: Vec<String> =
+            COSIGN_TAGS.iter().map(|end| format!("sha256-{}{end}", subject.hex())).collect();
+        let mut page = Some(self.path("referrers", &subject.to_string()));
+        for _ in 0..PAGES_MAX {
+            let Some(path) = page.take() else { break };
+            let Some(response) = self.get(&path)? else {
+                // A registry without that list keeps it as an index under a tag.
+                tags.push(format!("sha256-{}", subject.hex()));
+                break;
+            };
+            let link = response.headers().get("link").and_then(|link| link.to_str().ok());
+            let link = link.and_then(|link| Some(link.split_once('<')?.1.split_once('>')?.0));
+            page = link.map(|link| link.strip_prefix(&self.origin).unwrap_or(link).to_owned());
+            let listed = self.json(response)?;
+            for entry in items(&listed["manifests"]) {
+                let entry =
+                    Descriptor::deserialize(entry).map_err(|error| self.refusal(&error.to_string()))?;
+                found.push((entry.clone(), named(None, Some(entry.digest))));
+            }
+            page.take_if(|page| !page.starts_with('/'));
+        }
+        if page.is_some() {
+            return Err(
+                self.refusal(&format!("lists more than {PAGES_MAX} pages of signatures for {subject}"))
+            );
+        }
+        for tag in tags {
+            found.extend(self.find(&tag)?.map(|descriptor| (descriptor, named(Some(tag), None))));
+        }
+        Ok(found)
+    }
+
+    /// Asks for a path, and signs in if the registry wants that. Returns `None` if there is no such thing.
+    fn get(&self, path: &str) -> Result<Option<Response<Body>>, Failure> {
+        let mut authorization = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
+        let ask = |authorization: Option<&String>| {
+            let mut request =
+                self.agent.get(format!("{}{path}", self.origin)).header("accept", MANIFESTS.join(", "));
+            if let Some(authorization) = authorization {
+                request = request.header("authorization", authorization);
+            }
+            request.call().map_err(|error| self.refusal(&format!("cannot be read: {error}")))
+        };
+        let mut response = ask(authorization.as_ref())?;
+        if response.status() == 401 {
+            let challenge = response.headers().get("www-authenticate").and_then(|value| value.to_str().ok());
+            *authorization = self.sign_in(challenge.unwrap_or_default())?;
+            response = ask(authorization.as_ref())?;
+        }
+        match response.status().as_u16() {
+            200 => Ok(Some(response)),
+            404 => Ok(None),
+            401 | 403 => Err(self.no_access()),
+            _ => {
+                let status = response.status();
+                let said = self.json(response).unwrap_or_default();
+                Err(self
+                    .refusal(format!("answers {status} {}", text(&said["errors"][0]["message"])).trim_end()))
+            }
+        }
+    }
+
+    /// Answers a challenge of the registry with the header for further requests.
+    fn sign_in(&self, challenge: &str) -> Result<Option<String>, Failure> {
+        let login = login::of(&self.reference)?;
+        let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
+        if !scheme.eq_ignore_ascii_case("bearer") {
+            return Ok(login.and_then(|login| login.basic()));
+        }
+        let parameters = parameters_of(parameters);
+        let realm = parameters.get("realm").ok_or_else(|| self.refusal("names no place to sign in"))?;
+        if self.origin.starts_with("https:") && !realm.starts_with("https://") {
+            return Err(self.refusal(&format!("wants a sign-in without TLS at {realm}")));
+        }
+        let scope = format!("repository:{}:pull", self.reference.repository);
+        let asked = [("service", parameters.get("service").map_or("", String::as_str)), ("scope", &scope)];
+        let answer = match &login {
+            Some(Login::Token(token)) => {
+                let grant =
+                    [("grant_type", "refresh_token"), ("client_id", "driftless"), ("refresh_token", token)];
+                self.agent.post(realm).send_form(asked.into_iter().chain(grant))
+            }
+            login => {
+                let request = self.agent.get(realm).query_pairs(asked);
+                match login.as_ref().and_then(Login::basic) {
+                    Some(basic) => request.header("authorization", basic).call(),
+                    None => request.call(),
+                }
+            }
+        };
+        let answer = answer.map_err(|error| self.refusal(&format!("signs no client in: {error}")))?;
+        if !answer.status().is_success() {
+            return Err(self.no_access());
+        }
+        let answer = self.json(answer)?;
+        Ok(answer["token"]
+            .as_str()
+            .or(answer["access_token"].as_str())
+            .map(|token| format!("Bearer {token}")))
+    }
+
+    fn path(&self, what: &str, name: &str) -> String {
+        format!("/v2/{}/{what}/{name}", self.reference.repository)
+    }
+
+    fn json(&self, response: Response<Body>) -> Result<Value, Failure> {
+        serde_json::from_slice(&self.whole(response)?)
+            .map_err(|error| self.refusal(&format!("gave no JSON: {error}")))
+    }
+
+    fn whole(&self, response: Response<Body>) -> Result<Vec<u8>, Failure> {
+        let mut bytes = vec![];
+        let read = response.into_body().into_reader().take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes);
+        match read.map_err(|error| self.refusal(&format!("broke off: {error}")))? as u64 {
+            ..=MANIFEST_BYTES_MAX => Ok(bytes),
+            _ => Err(self.refusal(&format!("gave a manifest of more than {MANIFEST_BYTES_MAX} bytes"))),
+        }
+    }
+
+    fn no_access(&self) -> Failure {
+        let Reference { registry, repository, .. } = &self.reference;
+        self.refusal(&format!("has no {repository}, or wants a login: try `docker login {registry}`"))
+    }
+
+    fn refusal(&self, what: &str) -> Failure {
+        Failure::Refused(format!("registry {} {what}", self.reference.registry))
+    }
+}
+
+impl Images for Registry {
+    fn open(&self, blob: &Descriptor) -> Result<Bytes, Failure> {
+        let last = self
+            .last
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take_if(|(digest, _)| *digest == blob.digest);
+        if let Some((_, bytes)) = last {
+            return Ok(Box::new(std::io::Cursor::new(bytes)));
+        }
+        let path =
+            self.path(if blob.is_manifest() { "manifests" } else { "blobs" }, &blob.digest.to_string());
+        let response = self.get(&path)?.ok_or_else(|| self.refusal(&format!("lacks {}", blob.digest)))?;
+        Ok(Box::new(response.into_body().into_reader()))
+    }
+}
+
+/// Reads the parameters of a challenge: RFC 9110, section 11.2. A quoted value may have commas.
+fn parameters_of(mut text: &str) -> BTreeMap<String, String> {
+    let mut parameters = BTreeMap::new();
+    while let Some((name, rest)) = text.split_once('=') {
+        let rest = rest.trim_start();
+        let (value, rest) = match rest.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"').unwrap_or((quoted, "")),
+            None => rest.split_once(',').unwrap_or((rest, "")),
+        };
+        parameters.insert(name.trim_matches([',', ' ']).to_lowercase(), value.trim().to_owned());
+        text = rest;
+    }
+    parameters
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use driftless_content::oci::MANIFEST;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_token_goes_to_the_registry_and_not_to_the_place_of_its_blobs() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let host = listener.local_addr().unwrap().to_string();
+        let registry = Registry::of(&format!("{host}/shop/till:1").parse().unwrap(), true).unwrap();
+        std::thread::spawn(move || {
+            for mut client in listener.incoming().map(Result::unwrap) {
+                let lines = BufReader::new(&client).lines().map(Result::unwrap);
+                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+                let (status, body) = answer(&host, &head);
+                write!(client, "HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{body}").unwrap();
+            }
+        });
+        let image = registry.find("1").unwrap().unwrap();
+        let found = registry.referrers(image.digest).unwrap();
+        assert_eq!(
+            found.iter().map(|(found, _)| found.digest).collect::<Vec<_>>(),
+            [b"1", b"2"].map(|page| Digest::of(page))
+        );
+        let layer = Descriptor { media_type: String::new(), digest: Digest::of(b"layer"), size: None };
+        assert_eq!(Digest::of_reader(registry.open(&layer).unwrap()).unwrap().0, layer.digest);
+        assert!(registry.find("busy").unwrap_err().to_string().contains("429 Too Many Requests pull limit"));
+    }
+
+    /// Answers as a registry with a token service, a list of referrers in two pages, and blobs elsewhere.
+    fn answer(host: &str, head: &[String]) -> (String, String) {
+        let path = head[0].split(' ').nth(1).unwrap();
+        let has_token = head.iter().any(|line| line == "authorization: Bearer t");
+        let page = |name: &[u8]| {
+            json!({"manifests": [{"mediaType": MANIFEST, "digest": Digest::of(name)}]}).to_string()
+        };
+        let (status, body) = match path.strip_prefix("/v2/shop/till/").unwrap_or(path) {
+            "/token?service=s&scope=repository%3Ashop%2Ftill%3Apull" => {
+                ("200 OK", r#"{"token": "t"}"#.to_owned())
+            }
+            "/elsewhere" if !has_token => ("200 OK", "layer".to_owned()),
+            _ if !has_token => (
+                &*format!("401 No\r\nwww-authenticate: Bearer realm=\"http://{host}/token\",service=\"s\""),
+                String::new(),
+            ),
+            "manifests/1" => ("200 OK", json!({"mediaType": MANIFEST}).to_string()),
+            "manifests/busy" => ("429 No", json!({"errors": [{"message": "pull limit"}]}).to_string()),
+            "referrers/more" => ("200 OK", page(b"2")),
+            path if path.starts_with("referrers/") => {
+                ("200 OK\r\nlink: </v2/shop/till/referrers/more>; rel=\"next\"", page(b"1"))
+            }
+            path if path.starts_with("blobs/") => ("307 Moved\r\nlocation: /elsewhere", String::new()),
+            _ => ("404 No", String::new()),
+        };
+        (status.to_owned(), body)
+    }
+
+    #[test]
+    fn a_challenge_may_have_commas_in_its_values() {
+        let found = parameters_of(r#"Realm="https://a/token?x=1", scope="repository:a:pull,push",service=b"#);
+        let values: Vec<&str> = ["realm", "scope", "service"].iter().map(|name| &*found[*name]).collect();
+        assert_eq!(values, ["https://a/token?x=1", "repository:a:pull,push", "b"]);
+    }
+}

@@ -1,0 +1,90 @@
+//! The images that Kubernetes manifests and Helm charts name.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use driftless_content::oci::Reference;
+use driftless_format::yaml::{Mode, each_document};
+use serde_json::Value;
+
+use super::items;
+use crate::cli::failure::Failure;
+
+/// Lists of a pod whose elements have an `image`.
+const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
+const WAY: &str = "--no-images pushes it without its images";
+
+/// Returns the images of all pods and their templates, at any depth and in any kind.
+pub(super) fn images(source: &str, manifests: &[u8]) -> Result<BTreeSet<Reference>, Failure> {
+    let mut names = BTreeSet::new();
+    each_document(source, manifests, Mode::Lenient, &mut |document| collect(&document.value, &mut names))
+        .map_err(|error| Failure::Refused(format!("{error}; {WAY}")))?;
+    let parsed = names.iter().map(|name| name.trim().parse());
+    parsed.collect::<Result<_, _>>().map_err(|error| Failure::Refused(format!("{source}: {error}; {WAY}")))
+}
+
+/// Returns the manifests of a chart, with its hooks and without its tests.
+pub(super) fn render_chart(chart: &Path, app: &str, values: &[PathBuf]) -> Result<Vec<u8>, Failure> {
+    let mut command = Command::new("helm");
+    command.args(["template", "--skip-tests"]);
+    for file in values {
+        command.arg("--values").arg(file);
+    }
+    // Helm takes a relative path with a slash for a chart of a repository if the file is missing.
+    helm(command.arg("--").arg(app).arg(std::path::absolute(chart).unwrap_or(chart.to_owned())))
+        .map_err(|why| Failure::Refused(format!("the images of the chart are unknown: {why}; {WAY}")))
+}
+
+/// Packs the folder of a chart into an empty directory, and returns the file.
+pub(super) fn pack_chart(folder: &Path, into: &Path) -> Result<PathBuf, Failure> {
+    let refused = |why: String| Failure::Refused(format!("{} cannot be packed: {why}", folder.display()));
+    helm(Command::new("helm").args(["package", "--destination"]).arg(into).arg("--").arg(folder))
+        .map_err(refused)?;
+    let made = into.read_dir().and_then(|mut files| files.next().transpose());
+    let made = made.map_err(|error| refused(error.to_string()))?;
+    made.map(|file| file.path()).ok_or_else(|| refused("helm made no file".to_owned()))
+}
+
+fn helm(command: &mut Command) -> Result<Vec<u8>, String> {
+    let output =
+        command.stdin(Stdio::null()).output().map_err(|error| format!("helm does not start ({error})"))?;
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    Err(format!("helm says: {}", String::from_utf8_lossy(&output.stderr).trim()))
+}
+
+/// The parser limits the depth of a value.
+fn collect(value: &Value, names: &mut BTreeSet<String>) {
+    let containers =
+        CONTAINERS.iter().flat_map(|list| items(&value[list])).map(|container| &container["image"]);
+    let volumes = items(&value["volumes"]).map(|volume| &volume["image"]["reference"]);
+    names.extend(containers.chain(volumes).filter_map(Value::as_str).map(str::to_owned));
+    let below = value.as_object().into_iter().flat_map(|map| map.values()).chain(items(value));
+    below.for_each(|value| collect(value, names));
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn pods_name_images_wherever_they_stand() {
+        let manifests = "\u{feff}kind: CronJob\r
+spec: {jobTemplate: {spec: {template: {spec: {initContainers: [{image: a}], containers: [{image: 'b:1'}]}}}}}\r
+---\r
+---\r
+kind: List\r
+items:\r
+- spec: {volumes: [{image: {reference: r.example/c}}, {name: empty}], containers: [{image: docker.io/a}]}\r
+- {kind: ConfigMap, data: {image: logo.png, containers: none}}\r
+";
+        let found = images("m.yaml", manifests.as_bytes()).unwrap();
+        let found: Vec<String> = found.iter().map(ToString::to_string).collect();
+        assert_eq!(found, ["docker.io/library/a:latest", "docker.io/library/b:1", "r.example/c:latest"]);
+        let failure = images("m.yaml", b"containers: [{image: '${IMAGE}'}]").unwrap_err().to_string();
+        assert!(failure.contains("m.yaml") && failure.contains("${IMAGE}"), "{failure}");
+    }
+}

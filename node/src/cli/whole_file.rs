@@ -1,0 +1,59 @@
+//! Files that get their name only when they are complete and on disk.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use driftless_identity::files::{remove_if_present, sync_directory_of};
+
+use crate::cli::failure::Failure;
+
+/// A file with a temporary name until it is finished. Dropping it earlier removes the file.
+pub(in crate::cli) struct WholeFile {
+    file: File,
+    temporary: PathBuf,
+    path: PathBuf,
+    finished: bool,
+}
+
+impl WholeFile {
+    pub(in crate::cli) fn create(path: &Path, mode: u32) -> Result<Self, Failure> {
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(".part");
+        let temporary = PathBuf::from(temporary);
+        if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
+            return Err(Failure::Refused(format!("{} is no file: name another", path.display())));
+        }
+        // An interrupted command may have left a file with other permissions.
+        remove_if_present(&temporary)
+            .map_err(|source| Failure::io("write", temporary.display().to_string(), source))?;
+        let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary);
+        let file = file.map_err(|source| Failure::io("write", temporary.display().to_string(), source))?;
+        Ok(Self { file, temporary, path: path.to_owned(), finished: false })
+    }
+
+    pub(in crate::cli) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.file.write_all(bytes).map_err(|source| self.failed(source))
+    }
+
+    pub(in crate::cli) fn finish(mut self) -> Result<(), Failure> {
+        let renamed = self.file.sync_all().and_then(|()| std::fs::rename(&self.temporary, &self.path));
+        renamed.map_err(|source| self.failed(source))?;
+        self.finished = true;
+        sync_directory_of(&self.path).map_err(|source| self.failed(source))
+    }
+
+    fn failed(&self, source: std::io::Error) -> Failure {
+        Failure::io("write", self.path.display().to_string(), source)
+    }
+}
+
+impl Drop for WholeFile {
+    fn drop(&mut self) {
+        if !self.finished {
+            // The next attempt replaces an incomplete file, so a failure here does no harm.
+            let _ = std::fs::remove_file(&self.temporary);
+        }
+    }
+}
