@@ -166,6 +166,8 @@ pub(crate) fn pass(time: Duration) {
 fn command(place: &Place, data_dir: &Path, arguments: &[String], listen: &str) -> Command {
     let mut command = place.command();
     without_settings(&mut command);
+    // The disk of the machine that tests may be nearly full.
+    command.env("DRIFTLESS_CONTENT_KEEP_FREE", "0%");
     let tells = |flag: &str| arguments.iter().any(|argument| argument == flag);
     command.args(arguments).arg("--exit-with-stdin").arg("--data-dir").arg(data_dir);
     if !tells("--listen") {
