@@ -52,6 +52,8 @@ pub(crate) enum What {
     Rollouts,
     /// The page for operators in Chromium, at a hub with 10,000 sites.
     Page,
+    /// The content of a release: over a failing thin link, beside changes of policy, and to 200 edges.
+    Content,
     /// Configurations of many sites: resolving, explaining, and the impact of a changed profile.
     Resolve,
     /// Real histories of many writers: convergence of replicas, and automatic merges beside those by people.
@@ -162,7 +164,7 @@ pub(crate) fn run(
 pub(crate) type Measure = fn(&Options) -> anyhow::Result<Section>;
 
 /// Every measurement, by the name of its command.
-pub(crate) const MEASUREMENTS: [(&str, Measure); 17] = [
+pub(crate) const MEASUREMENTS: [(&str, Measure); 18] = [
     ("commits", commits::measure),
     ("merge", merge::measure),
     ("compare", compare::measure),
@@ -175,6 +177,7 @@ pub(crate) const MEASUREMENTS: [(&str, Measure); 17] = [
     ("watchers", swarm::watchers::measure),
     ("rollouts", swarm::rollouts::measure),
     ("page", swarm::page::measure),
+    ("content", wire::content::measure),
     ("resolve", resolve::measure),
     ("replay", replay::measure),
     ("flash", flash::measure),
@@ -197,6 +200,7 @@ impl What {
             Self::Watchers => "watchers",
             Self::Rollouts => "rollouts",
             Self::Page => "page",
+            Self::Content => "content",
             Self::Resolve => "resolve",
             Self::Replay => "replay",
             Self::Flash => "flash",

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use driftless::daemon::{Daemon, start_edge};
+use driftless::daemon::{Daemon, HubOptions, start_edge, start_hub};
 use driftless_core::name::Scope;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -14,6 +14,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
 use super::ask::{ANY, edge_options};
+use super::operator::Operator;
 
 /// Longest wait for an answer.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -121,6 +122,31 @@ impl Program {
         let status = timeout(PATIENCE, self.child.wait()).await.context("a daemon that does not end")??;
         ensure!(status.success(), "a daemon failed: {status}");
         Ok(())
+    }
+}
+
+/// A hub that runs as the binary, with its operator. Dropping it sends SIGKILL.
+pub(crate) struct HubProgram {
+    pub(crate) program: Program,
+    pub(crate) operator: Operator,
+    pub(crate) quic: String,
+}
+
+impl HubProgram {
+    /// Starts a new hub in its own folder of `dir`. Without a token it creates a fleet.
+    pub(crate) async fn start(
+        program: &Path,
+        dir: &Path,
+        name: &str,
+        join: Option<String>,
+    ) -> anyhow::Result<Self> {
+        let dir = dir.join(name);
+        let options =
+            HubOptions { name: Some(name.to_owned()), listen: ANY, api: ANY, join, ..HubOptions::new(&dir) };
+        start_hub(options).await?.stop().await?;
+        let quic = std::net::UdpSocket::bind(ANY)?.local_addr()?;
+        let program = Program::start(program, "hub", &dir, quic).await?;
+        Ok(Self { program, operator: Operator::at(&dir)?, quic: quic.to_string() })
     }
 }
 

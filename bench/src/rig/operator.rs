@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::Context as _;
 use driftless::cli::client::{Ask, Client};
 use driftless::identity::{ADMIN_KUBECONFIG, read_kubeconfig};
 use serde_json::{Value, json};
@@ -18,6 +19,12 @@ impl Operator {
     /// Makes a client of the hub with this data directory.
     pub(crate) fn at(hub_dir: &Path) -> anyhow::Result<Self> {
         Ok(Self { client: Client::new(&read_kubeconfig(&hub_dir.join(ADMIN_KUBECONFIG), None)?)? })
+    }
+
+    /// Returns a join token.
+    pub(crate) async fn token(&self, request: Value) -> anyhow::Result<String> {
+        let minted = self.client.json(Ask::send("POST".parse()?, "/v1/tokens", &request)).await?;
+        Ok(minted["token"].as_str().context("a token")?.to_owned())
     }
 
     pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {

@@ -1,11 +1,13 @@
 //! A UDP relay between one edge and its hub. It counts the bytes that a link would carry, and can limit them to the
-//! link's rate.
+//! link's rate or lose some.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use driftless_core::testing::random::Random;
 
 /// Bytes of an IPv4 and a UDP header, which every datagram has on a wire.
 const HEADER_BYTES: u64 = 28;
@@ -62,6 +64,7 @@ struct Counters {
     down: AtomicU64,
     datagrams: AtomicU64,
     dropped: AtomicU64,
+    loss_per_mille: AtomicU64,
     /// The edge's current address, and the time of its first datagram. A restarted edge replaces the entry.
     edge: Mutex<Option<(SocketAddr, Instant)>>,
 }
@@ -106,6 +109,11 @@ impl Relay {
         self.address
     }
 
+    /// Loses this many of 1,000 datagrams from now on, in each direction. They count as passed.
+    pub(crate) fn lose(&self, per_mille: u64) {
+        self.counters.loss_per_mille.store(per_mille, Ordering::Relaxed);
+    }
+
     /// Returns the time of the first datagram from the edge's current address.
     pub(crate) fn dialled_at(&self) -> Option<Instant> {
         self.counters.edge().map(|(_, since)| since)
@@ -133,6 +141,7 @@ impl Way {
         let mut buffer = vec![0; 65_536];
         let delayed = link.map(|_| self.delayed(Arc::clone(counters)));
         let mut free_at = Instant::now();
+        let mut random = Random::new(self.is_up.into());
         loop {
             let Ok((bytes, sender)) = self.from.recv_from(&mut buffer) else { continue };
             if self.is_up {
@@ -149,6 +158,7 @@ impl Way {
             way.fetch_add(on_wire, Ordering::Relaxed);
             counters.datagrams.fetch_add(1, Ordering::Relaxed);
             match (link, &delayed) {
+                _ if random.chance(counters.loss_per_mille.load(Ordering::Relaxed)) => {}
                 (Some(link), Some(delayed)) => {
                     free_at += Duration::from_micros(on_wire * 8_000 / link.kbit_per_second);
                     let _ = delayed.send((free_at + link.latency, buffer[..bytes].to_vec()));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use driftless::api::Backend;
 use driftless::cli::client::Ask;
-use driftless::daemon::{Daemon, EdgeOptions, HubOptions, start_edge, start_hub};
+use driftless::daemon::{Daemon, EdgeOptions, start_edge};
 use driftless_core::resolve::revision;
 use driftless_core::store::StoreEngine;
 use driftless_fleet::rollout::Phase;
@@ -18,8 +18,8 @@ use tokio::time::sleep;
 use super::{FILES_BESIDES, JOINS_AT_A_TIME, files_suffice};
 use crate::options::Options;
 use crate::report::Section;
-use crate::rig::ask::{ANY, edge_options};
-use crate::rig::fleet::{Program, site};
+use crate::rig::ask::edge_options;
+use crate::rig::fleet::{HubProgram, site};
 use crate::rig::operator::Operator;
 
 /// Refuses the release `bad`, and leaves a trace of it.
@@ -130,14 +130,8 @@ async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow:
     fleet.remove(fleet.edges.len()).await
 }
 
-struct Hub {
-    _program: Program,
-    operator: Operator,
-    quic: String,
-}
-
 struct Fleet {
-    hubs: Vec<Hub>,
+    hubs: Vec<HubProgram>,
     edges: Vec<(usize, Daemon)>,
     /// The numbers of the edges that were stopped.
     dark: Vec<usize>,
@@ -149,21 +143,11 @@ impl Fleet {
     async fn start(options: &Options, [hub_dir, edge_dir]: [PathBuf; 2]) -> anyhow::Result<Self> {
         let mut fleet = Self { hubs: vec![], edges: vec![], dark: vec![], edge_dir, store: options.store };
         for number in 0..3 {
-            let name = format!("hub-{number}");
-            let dir = hub_dir.join(&name);
-            let join = if number == 0 { None } else { Some(fleet.token(0, json!({"role": "hub"})).await?) };
-            let first = start_hub(HubOptions {
-                name: Some(name),
-                listen: ANY,
-                api: ANY,
-                join,
-                ..HubOptions::new(&dir)
-            })
-            .await?;
-            first.stop().await?;
-            let quic = std::net::UdpSocket::bind(ANY)?.local_addr()?;
-            let program = Program::start(&options.program()?, "hub", &dir, quic).await?;
-            fleet.hubs.push(Hub { _program: program, operator: Operator::at(&dir)?, quic: quic.to_string() });
+            let join =
+                if number == 0 { None } else { Some(fleet.operator().token(json!({"role": "hub"})).await?) };
+            fleet.hubs.push(
+                HubProgram::start(&options.program()?, &hub_dir, &format!("hub-{number}"), join).await?,
+            );
         }
         let mut spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"release": "first"}});
         spec["revision"] = json!(revision(&spec));
@@ -176,12 +160,6 @@ impl Fleet {
         &self.hubs[0].operator
     }
 
-    async fn token(&self, hub: usize, request: Value) -> anyhow::Result<String> {
-        let minted =
-            self.hubs[hub].operator.client.json(Ask::send("POST".parse()?, "/v1/tokens", &request)).await?;
-        Ok(minted["token"].as_str().context("a token")?.to_owned())
-    }
-
     /// Starts edges. Half of them prefer each of the first two hubs.
     async fn add(&mut self, numbers: impl Iterator<Item = usize>) -> anyhow::Result<()> {
         let mut starting = JoinSet::new();
@@ -192,7 +170,7 @@ impl Fleet {
             let mut hubs: Vec<String> = self.hubs.iter().take(2).map(|hub| hub.quic.clone()).collect();
             let own = number % hubs.len();
             hubs.rotate_left(own);
-            let token = self.token(own, json!({"role": "edge", "site": site(number)})).await?;
+            let token = self.hubs[own].operator.token(json!({"role": "edge", "site": site(number)})).await?;
             let dir = self.edge_dir.join(site(number));
             let options = EdgeOptions {
                 store: self.store,

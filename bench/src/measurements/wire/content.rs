@@ -1,0 +1,335 @@
+//! The content of a release: over a thin link that fails, beside changes of policy, and to many edges at once.
+
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use driftless::cli::client::Ask;
+use driftless::content::Digest;
+use driftless::daemon::{Daemon, Extras, HubOptions, start_edge_with, start_hub_with};
+use driftless_core::testing::random::Random;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::options::Options;
+use crate::report::Section;
+use crate::report::samples::Samples;
+use crate::rig::ask::{ANY, edge_options};
+use crate::rig::fleet::{HubProgram, Program, site};
+use crate::rig::operator::Operator;
+use crate::rig::process::{cpu_seconds, resident};
+use crate::rig::relay::{Link, Relay};
+
+const LINK: Link = Link { kbit_per_second: 2_000, latency: Duration::from_millis(20) };
+const LOSS_PER_MILLE: u64 = 50;
+/// Time for which an interruption drops all datagrams.
+const DARK: Duration = Duration::from_secs(1);
+const PAYLOAD_RATIO_MAX: f64 = 1.05;
+const LATER_MS_MAX: f64 = 150.0;
+const MB: usize = 1_000_000;
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PATIENCE: Duration = Duration::from_secs(600);
+const JOINS_AT_A_TIME: usize = 16;
+
+pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
+    let about = format!(
+        "real nodes; the thin link is a UDP relay with {} kbit/s, {} ms each way, and a queue of one second",
+        LINK.kbit_per_second,
+        LINK.latency.as_millis()
+    );
+    let mut section = Section::new("content", about);
+    let dirs = [options.scratch()?, options.scratch()?, options.scratch()?, options.edge_scratch()?];
+    let program = options.program()?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let edges = options.edges.unwrap_or(options.size(10, 200));
+        many(&mut section, &program, [dirs[2].path(), dirs[3].path()], edges, options.size(2, 20) * MB)
+            .await?;
+        beside_policy(&mut section, dirs[1].path(), options.size(9, 41)).await?;
+        let (bytes, interruptions) = options.size((3 * MB, 2), (30 * MB, 20));
+        failing(&mut section, dirs[0].path(), bytes, interruptions, Some(&program)).await
+    })?;
+    Ok(section)
+}
+
+/// Sends a release over a link that loses datagrams and sessions. With a program, the edge gets SIGKILL once.
+async fn failing(
+    section: &mut Section,
+    dir: &Path,
+    bytes: usize,
+    interruptions: usize,
+    program: Option<&Path>,
+) -> anyhow::Result<()> {
+    let thin = Thin::start(dir).await?;
+    let mut edge = Some(thin.join().await?);
+    let mut process = None;
+    if let (Some(program), Some(edge)) = (program, edge.take_if(|_| program.is_some())) {
+        edge.stop().await?;
+        process = Some(Program::start(program, "edge", &thin.edge_dir, ANY).await?);
+    }
+    push(&thin.operator, bytes).await?;
+    let (begun, passed) = (Instant::now(), thin.relay.passed());
+    thin.relay.lose(LOSS_PER_MILLE);
+    run_till(&thin.operator, true).await?;
+    for number in 1..=interruptions {
+        until("the transfer goes on", async || {
+            Ok(thin.sent() >= (bytes * number / (interruptions + 1)) as u64)
+        })
+        .await?;
+        if let Some(program) = program.filter(|_| number == interruptions / 2) {
+            // Dropping a program kills it with SIGKILL, in the middle of the transfer.
+            drop(process.take());
+            sleep(DARK).await;
+            process = Some(Program::start(program, "edge", &thin.edge_dir, ANY).await?);
+            let sent = thin.sent();
+            until("the new run goes on", async || Ok(thin.sent() > sent + 100_000)).await?;
+        }
+        thin.interrupt().await?;
+    }
+    let at_edge = Operator::at(&thin.edge_dir)?;
+    until("the edge holds the release", async || holds(&at_edge).await).await?;
+    let what = format!("{} MB, 5 % loss, {interruptions} interruptions", bytes / MB);
+    let ratio = thin.sent() as f64 / bytes as f64;
+    section.figure(format!("{what}, payload sent"), 100.0 * ratio, "% of the size");
+    let on_wire = thin.relay.passed().since(passed).bytes() as f64;
+    section.figure(
+        format!("{what}, datagrams of both directions"),
+        100.0 * on_wire / bytes as f64,
+        "% of the size",
+    );
+    section.figure(format!("{what}, time"), begun.elapsed().as_secs_f64(), "s");
+    if ratio > PAYLOAD_RATIO_MAX {
+        section.fail(format!("the payload is {ratio} times the size"));
+    }
+    drop((edge, process));
+    Ok(thin.hub.stop().await?)
+}
+
+/// Times changes of policy on a link without loss, first alone and then during a transfer.
+async fn beside_policy(section: &mut Section, dir: &Path, changes: usize) -> anyhow::Result<()> {
+    let thin = Thin::start(dir).await?;
+    let edge = thin.join().await?;
+    let spec = json!({"priority": 2, "selector": {"matchAll": true}, "values": {"number": 0}});
+    thin.operator.create("profiles", "policy", spec).await?;
+    let mut active = edge.runtime().active().context("an edge has a configuration")?;
+    let mut random = Random::new(1);
+    let mut time = async |numbers: std::ops::Range<usize>| {
+        let mut samples = vec![];
+        for number in numbers {
+            sleep(Duration::from_millis(random.within(200..400))).await;
+            let begun = Instant::now();
+            thin.operator.patch("profiles/policy", &json!({"spec": {"values": {"number": number}}})).await?;
+            let arrived =
+                active.wait_for(|now| now.as_ref().is_some_and(|now| now["values"]["number"] == number));
+            timeout(PATIENCE, arrived).await??;
+            samples.push(begun.elapsed().as_secs_f64() * 1_000.0);
+        }
+        anyhow::Ok(samples.into_iter().collect::<Samples>())
+    };
+    let alone = time(1..1 + changes).await?;
+    let bytes = changes * MB;
+    push(&thin.operator, bytes).await?;
+    run_till(&thin.operator, false).await?;
+    until("the transfer is under way", async || Ok(thin.sent() > 200_000)).await?;
+    let (begun, sent) = (Instant::now(), thin.sent());
+    let beside = time(1 + changes..1 + 2 * changes).await?;
+    ensure!(thin.sent() < bytes as u64, "the transfer ended before the changes");
+    let kbit = (thin.sent() - sent) as f64 * 8.0 / 1_000.0 / begun.elapsed().as_secs_f64();
+    section.median("a change of policy on the idle link", &alone, "ms");
+    section.median("a change of policy during a transfer", &beside, "ms");
+    section.figure("payload of that transfer", 100.0 * kbit / LINK.kbit_per_second as f64, "% of the link");
+    let later_ms = beside.median().context("changes")? - alone.median().context("changes")?;
+    if later_ms > LATER_MS_MAX {
+        section.fail(format!("a change of policy comes {later_ms} ms later during a transfer"));
+    }
+    edge.stop().await?;
+    Ok(thin.hub.stop().await?)
+}
+
+/// Pushes a release to one hub, and lets the edges of another hub fetch it.
+async fn many(
+    section: &mut Section,
+    program: &Path,
+    [hub_dir, edge_dir]: [&Path; 2],
+    count: usize,
+    bytes: usize,
+) -> anyhow::Result<()> {
+    let centre = HubProgram::start(program, hub_dir, "centre", None).await?;
+    let token = centre.operator.token(json!({"role": "hub"})).await?;
+    let region = HubProgram::start(program, hub_dir, "region", Some(token)).await?;
+    let mut edges = vec![];
+    for numbers in (0..count).collect::<Vec<_>>().chunks(JOINS_AT_A_TIME) {
+        let mut joining = JoinSet::new();
+        for name in numbers.iter().map(|number| site(*number)) {
+            let token = region.operator.token(json!({"role": "edge", "site": name})).await?;
+            let options = edge_options(&edge_dir.join(name), Some(token), vec![region.quic.clone()]);
+            joining.spawn(start_edge_with(options, on_any_disk()));
+        }
+        edges.extend(joining.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?);
+    }
+    let pid = region.program.pid()?;
+    let (cpu, memory, begun) = (cpu_seconds(pid)?, resident(pid)?.total, Instant::now());
+    push(&centre.operator, bytes).await?;
+    run_till(&centre.operator, true).await?;
+    let mut most = memory;
+    until("all edges run the release", async || {
+        most = most.max(resident(pid)?.total);
+        let runs = |edge: &Daemon| edge.runtime().active().is_some_and(|now| now.borrow().is_some());
+        Ok(edges.iter().all(runs))
+    })
+    .await?;
+    let what = format!("{count} edges fetch {} MB", bytes / MB);
+    section.figure(format!("{what}, from the push until all run it"), begun.elapsed().as_secs_f64(), "s");
+    section.figure(format!("{what}, CPU of their hub"), cpu_seconds(pid)? - cpu, "s");
+    for (when, bytes) in [("before", memory), ("at most", most)] {
+        section.figure(
+            format!("{what}, memory of their hub {when}"),
+            bytes as f64 / f64::from(1 << 20),
+            "MiB",
+        );
+    }
+    let upstream =
+        metric(&region.operator, r#"driftless_link_bytes_total{peer="centre",direction="received"}"#).await?;
+    section.figure(
+        format!("{what}, all bytes from the other hub"),
+        100.0 * upstream / bytes as f64,
+        "% of the size",
+    );
+    let fetched =
+        metric(&region.operator, r#"driftless_content_transferred_bytes_total{direction="received"}"#)
+            .await?;
+    if fetched != bytes as f64 {
+        section.fail(format!("the hub fetched {fetched} bytes of a release of {bytes}"));
+    }
+    let stopping: JoinSet<_> = edges.into_iter().map(Daemon::stop).collect();
+    Ok(stopping.join_all().await.into_iter().collect::<Result<(), _>>()?)
+}
+
+/// A hub in this process that its edge reaches over the thin link alone.
+struct Thin {
+    hub: Daemon,
+    operator: Operator,
+    relay: Relay,
+    edge_dir: PathBuf,
+}
+
+impl Thin {
+    async fn start(dir: &Path) -> anyhow::Result<Self> {
+        let socket = UdpSocket::bind(ANY)?;
+        let listen = socket.local_addr()?;
+        let relay = Relay::over(listen, Some(LINK))?;
+        drop(socket);
+        let advertise = vec![relay.address().to_string()];
+        let options = HubOptions {
+            name: Some("hub".to_owned()),
+            listen,
+            advertise,
+            api: ANY,
+            ..HubOptions::new(dir.join("hub"))
+        };
+        let hub = start_hub_with(options, on_any_disk()).await?;
+        Ok(Self { hub, operator: Operator::at(&dir.join("hub"))?, relay, edge_dir: dir.join("edge") })
+    }
+
+    async fn join(&self) -> anyhow::Result<Daemon> {
+        let token = self.operator.token(json!({"role": "edge", "site": site(0)})).await?;
+        Ok(start_edge_with(edge_options(&self.edge_dir, Some(token), vec![]), on_any_disk()).await?)
+    }
+
+    /// Drops all that is under way, and ends the session at the hub.
+    async fn interrupt(&self) -> anyhow::Result<()> {
+        let order = async |path| {
+            self.operator
+                .client
+                .json(Ask::send("POST".parse()?, path, &json!({"peer": "all"})))
+                .await
+                .context(path)
+        };
+        self.relay.lose(1_000);
+        order("/v1/peers/cut").await?;
+        sleep(DARK).await;
+        order("/v1/peers/heal").await?;
+        self.relay.lose(LOSS_PER_MILLE);
+        Ok(())
+    }
+
+    fn sent(&self) -> u64 {
+        self.hub.runtime().content().traffic.sent.load(Ordering::Relaxed)
+    }
+}
+
+/// Pushes a release of four files that do not compress.
+async fn push(operator: &Operator, bytes: usize) -> anyhow::Result<()> {
+    let mut random = Random::new(2);
+    let mut artifacts = vec![];
+    for size in [bytes / 4; 4] {
+        let file: Vec<u8> =
+            std::iter::repeat_with(|| random.bits().to_le_bytes()).flatten().take(size).collect();
+        let digest = Digest::of(&file);
+        operator
+            .client
+            .upload(&format!("/v1/content/default/{digest}?size={size}"), std::io::Cursor::new(file))
+            .await?;
+        artifacts.push(json!({"mediaType": "application/octet-stream", "digest": digest, "size": size}));
+    }
+    let spec =
+        json!({"app": "till", "version": "1", "digest": artifacts[0]["digest"], "artifacts": artifacts});
+    operator.create("releases", "till.1", spec).await.map(drop)
+}
+
+/// Lets all sites run the release.
+async fn run_till(operator: &Operator, waits_for_content: bool) -> anyhow::Result<()> {
+    operator.create("apps", "till", json!({"waitForContent": waits_for_content})).await?;
+    let spec =
+        json!({"priority": 1, "selector": {"matchAll": true}, "apps": [{"app": "till", "version": "1"}]});
+    operator.create("profiles", "apps", spec).await.map(drop)
+}
+
+async fn holds(node: &Operator) -> anyhow::Result<bool> {
+    let list: Value = node.client.json(Ask::get("/v1/content/default")).await?;
+    Ok(list["items"][0]["state"] == "Complete")
+}
+
+async fn metric(node: &Operator, series: &str) -> anyhow::Result<f64> {
+    let text = node.client.text(Ask::get("/metrics")).await?;
+    Ok(text.lines().find_map(|line| line.strip_prefix(series)).context(series.to_owned())?.trim().parse()?)
+}
+
+async fn until(what: &str, mut is_so: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    while !is_so().await? {
+        ensure!(begun.elapsed() < PATIENCE, "not so in time: {what}");
+        sleep(LOOK_EVERY).await;
+    }
+    Ok(())
+}
+
+/// The disk of the machine that measures may be nearly full.
+fn on_any_disk() -> Extras {
+    let mut extras = Extras::default();
+    extras.content.free_percent = 0;
+    extras
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_transfer_over_a_failing_link_repeats_little() -> anyhow::Result<()> {
+        let mut section = Section::new("content", "");
+        failing(&mut section, tempfile::tempdir()?.path(), 3 * MB, 2, None).await?;
+        assert_eq!(section.failed(), None);
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_transfer_hardly_delays_a_change_of_policy() -> anyhow::Result<()> {
+        let mut section = Section::new("content", "");
+        beside_policy(&mut section, tempfile::tempdir()?.path(), 15).await?;
+        assert_eq!(section.failed(), None);
+        Ok(())
+    }
+}
