@@ -44,7 +44,7 @@ export function site(name) {
 
 /** @param {Answer} details */
 function state({ name, labels: own, spec, status, links, drift }) {
-  const { active, desired, presence } = status;
+  const { active, content, desired, presence } = status;
   /** @type {Answer[]} */
   const running = active?.profiles ?? [];
   /** @type {Answer[]} */
@@ -78,6 +78,14 @@ function state({ name, labels: own, spec, status, links, drift }) {
             ]
           : "The site has not reported.",
         running.map((profile) => small(`${profile.name} at ${profile.revision}`)),
+        content &&
+          h(
+            "p",
+            {},
+            badge(`Content: ${content.state}`, content.state === "Complete" ? "good" : "warn"),
+            content.release && small(`${content.percent} % of ${content.release}`),
+            content.message && small(content.message),
+          ),
       ),
       section(
         "Link",

@@ -19,9 +19,12 @@ pub mod transfer;
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 pub use digest::{BlobId, Digest, DigestError, Hasher};
+
+/// Most reads for peers at a time. A thousand peers that wait for one hash would take all threads of the runtime.
+const READS_MAX: usize = 16;
 
 /// The content of one node, which its tasks and its API share.
 #[derive(Debug)]
@@ -32,6 +35,7 @@ pub struct Content {
     pub holdings: watch::Sender<Option<Arc<Vec<plan::Holding>>>>,
     /// Bytes of blobs on links.
     pub traffic: transfer::Traffic,
+    reads: Semaphore,
 }
 
 impl Content {
@@ -41,6 +45,7 @@ impl Content {
             blobs: Arc::new(blobs),
             holdings: watch::Sender::default(),
             traffic: transfer::Traffic::default(),
+            reads: Semaphore::new(READS_MAX),
         }
     }
 }

@@ -55,7 +55,10 @@ pub async fn serve(
         let now_ms = client.now_ms();
         let length = request.length;
         let last = open.take();
-        match on_disk(move || read(&blobs, &request, last, now_ms)).await {
+        let turn = content.reads.acquire().await;
+        let read = on_disk(move || read(&blobs, &request, last, now_ms)).await;
+        drop(turn);
+        match read {
             Ok((blob, answer)) => {
                 open = Some(blob);
                 pace.wait(client, answer.len() as u64).await;

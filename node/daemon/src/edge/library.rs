@@ -104,7 +104,7 @@ pub enum EdgeError {
 pub struct EdgeBuilder {
     options: EdgeOptions,
     token_file: Option<PathBuf>,
-    check: Option<super::Check>,
+    extras: Extras,
 }
 
 impl EdgeBuilder {
@@ -178,7 +178,13 @@ impl EdgeBuilder {
 
     /// Sets a command that tells whether the application works, and what it runs.
     pub fn check(mut self, check: super::Check) -> Self {
-        self.check = Some(check);
+        self.extras.check = Some(check);
+        self
+    }
+
+    /// Sets how much of the disk the content of releases may take.
+    pub fn content_limits(mut self, limits: driftless_content::blobs::Limits) -> Self {
+        self.extras.content = limits;
         self
     }
 
@@ -193,7 +199,7 @@ impl EdgeBuilder {
             let token = token.map_err(|source| EdgeError::TokenFile { path, source })?;
             self.options.join = Some(token.trim().to_owned());
         }
-        let daemon = start_edge_with(self.options, Extras { check: self.check, ..Extras::default() }).await?;
+        let daemon = start_edge_with(self.options, self.extras).await?;
         let Role::Edge { namespace, site, node, .. } = daemon.runtime().identity().role.clone() else {
             unreachable!("start_edge starts edges");
         };
@@ -208,7 +214,11 @@ impl Edge {
     /// Returns a builder to configure and start an edge.
     pub fn builder() -> EdgeBuilder {
         let api = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        EdgeBuilder { options: EdgeOptions { api, ..EdgeOptions::new("") }, token_file: None, check: None }
+        EdgeBuilder {
+            options: EdgeOptions { api, ..EdgeOptions::new("") },
+            token_file: None,
+            extras: Extras::default(),
+        }
     }
 
     /// Returns the site and the name of this node.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_api::{Api, StatusError};
+use driftless_content::BlobId;
 use driftless_content::blobs::Blobs;
 use driftless_content::plan::Wishes;
 use driftless_content::release::{Release, Version};
@@ -13,6 +14,7 @@ use driftless_core::replica::LabelSelector;
 use driftless_core::store::StoreError;
 use driftless_fleet::follower::Follower;
 use driftless_fleet::held::Held;
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -81,13 +83,14 @@ impl Catalog {
         for namespace in &self.namespaces {
             let inputs = api.desired(namespace).await?;
             // A push brings the blobs first. The hub then finds that it holds a release.
-            let is_here = |release: &Release| {
-                let mut ids =
-                    release.artifacts.iter().filter_map(|found| release.blob(found.descriptor.digest));
-                !release.held_by.is_empty() || ids.all(|id| blobs.size(&id).is_some())
+            let is_here = |resource: &Value| {
+                let first = resource["spec"]["artifacts"].get(0).unwrap_or(&resource["spec"]);
+                let first =
+                    first["digest"].as_str().and_then(|text| BlobId::new(namespace, text.parse().ok()?));
+                Release::has_content(resource) || first.is_some_and(|id| blobs.size(&id).is_some())
             };
-            let releases = inputs.releases().filter_map(|resource| Release::read(resource));
-            wishes.releases.extend(releases.filter(is_here).map(Arc::new));
+            let releases = inputs.releases().filter(|resource| is_here(resource));
+            wishes.releases.extend(releases.filter_map(|resource| Release::read(resource)).map(Arc::new));
             let named = inputs.named_versions().into_iter();
             wishes.runs.extend(named.map(|(app, version)| Version {
                 namespace: namespace.clone(),
