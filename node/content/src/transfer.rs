@@ -29,6 +29,8 @@ pub use serve::{Client, refuse, serve};
 
 /// Largest piece, in bytes.
 const PIECE_BYTES_MAX: u32 = 48 << 10;
+/// Bytes that both sides give to the disk at a time. A busy hub gets small pieces, and each turn costs a thread.
+const DISK_BYTES: usize = 96 << 10;
 /// Longest wait for the other side. A sender may first have to hash gigabytes.
 const PATIENCE: Duration = Duration::from_secs(60);
 

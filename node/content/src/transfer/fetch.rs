@@ -9,9 +9,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::window::Window;
-use super::{BUSY, HELD, MISSING, Request, Traffic, in_time, violation};
+use super::{BUSY, DISK_BYTES, HELD, MISSING, Request, Traffic, in_time, violation};
 use crate::blobs::{BlobError, Incoming};
 use crate::{BlobId, on_disk};
+
+/// Longest time for which pieces gather in memory while further ones arrive. A break loses them.
+const GATHER: Duration = Duration::from_millis(50);
 
 /// A stream to a peer that serves blobs.
 #[derive(Debug)]
@@ -63,6 +66,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Source<S> {
         let mut unasked = incoming.rest();
         let mut under_way = VecDeque::new();
         let mut is_over = false;
+        let mut gathered = vec![];
+        let mut written_at = Instant::now();
         loop {
             while !is_over && let Some(piece) = self.window.ask(unasked.end - unasked.start) {
                 let id = incoming.id().clone();
@@ -70,15 +75,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Source<S> {
                 unasked.start += u64::from(piece.length);
                 under_way.push_back((piece, Instant::now()));
             }
+            let is_due =
+                under_way.is_empty() || gathered.len() >= DISK_BYTES || written_at.elapsed() >= GATHER;
+            if is_due && !gathered.is_empty() {
+                let bytes = std::mem::take(&mut gathered);
+                incoming = on_disk(move || incoming.write(&bytes).map(|()| incoming)).await?;
+                written_at = Instant::now();
+            }
             let Some((piece, asked)) = under_way.pop_front() else { return Ok(incoming) };
             if self.answer().await? != unasked.end {
                 return Err(violation("size").into());
             }
-            let mut bytes = vec![0; piece.length as usize];
-            in_time(self.stream.read_exact(&mut bytes)).await?;
+            let start = gathered.len();
+            gathered.resize(start + piece.length as usize, 0);
+            in_time(self.stream.read_exact(&mut gathered[start..])).await?;
             self.window.arrived(piece, asked.elapsed(), round_trip);
             traffic.received.fetch_add(piece.length.into(), Ordering::Relaxed);
-            incoming = on_disk(move || incoming.write(&bytes).map(|()| incoming)).await?;
             is_over = Instant::now() >= until;
         }
     }

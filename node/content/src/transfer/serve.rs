@@ -7,15 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::time::{Instant, sleep_until};
 
-use super::{BUSY, HELD, MISSING, Request, in_time, violation};
+use super::{BUSY, DISK_BYTES, HELD, MISSING, Request, in_time, violation};
 use crate::blobs::{BlobError, Blobs};
 use crate::{BlobId, Content, on_disk};
 
 /// Least time between two hashes of a blob that peers ask for, in milliseconds.
 const DOUBT_AGAIN_MS: u64 = 60_000;
+/// Bytes of requests that the sender reads at a time.
+const REQUESTS_BYTES: usize = 512;
 /// Longest time whose unused rate a stream may use up later.
 const BURST: Duration = Duration::from_millis(100);
 
@@ -36,34 +38,39 @@ struct Open {
     id: BlobId,
     file: File,
     size: u64,
+    /// The bytes that the sender has read last, and their place.
+    bytes: Vec<u8>,
+    offset: u64,
 }
 
 /// Answers the requests of a stream until it ends. A peer gets only blobs that a release of its namespace names.
 pub async fn serve(
     content: &Content,
     client: &impl Client,
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let mut open = None;
+    let mut stream = BufReader::with_capacity(REQUESTS_BYTES, stream);
+    let mut open: Option<Open> = None;
     let mut pace = Pace { due: Instant::now(), charged_bytes: client.sent_bytes() };
     while let Some(request) = in_time(Request::read(&mut stream)).await? {
         if !client.may_hold(request.id.namespace()) || !content.blobs.is_named(&request.id) {
             in_time(stream.write_u8(MISSING)).await?;
             continue;
         }
-        let blobs = Arc::clone(&content.blobs);
-        let now_ms = client.now_ms();
-        let length = request.length;
-        let last = open.take();
-        let turn = content.reads.acquire().await;
-        let read = on_disk(move || read(&blobs, &request, last, now_ms)).await;
-        drop(turn);
+        let read = match open.take() {
+            Some(last) if last.has(&request) => Ok(last),
+            last => {
+                let (blobs, request, now_ms) = (Arc::clone(&content.blobs), request.clone(), client.now_ms());
+                let _turn = content.reads.acquire().await;
+                on_disk(move || read(&blobs, &request, last, now_ms)).await
+            }
+        };
         match read {
-            Ok((blob, answer)) => {
-                open = Some(blob);
+            Ok(blob) => {
+                let answer = open.insert(blob).answer(&request);
                 pace.wait(client, answer.len() as u64).await;
                 in_time(stream.write_all(&answer)).await?;
-                content.traffic.sent.fetch_add(length.into(), Ordering::Relaxed);
+                content.traffic.sent.fetch_add(request.length.into(), Ordering::Relaxed);
             }
             Err(BlobError::Wrong(what)) => return Err(violation(&what)),
             Err(error) => {
@@ -83,32 +90,39 @@ pub async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Resu
     in_time(stream.write_u8(BUSY)).await
 }
 
-/// Returns the answer to a request, and keeps its blob open for the next one.
-fn read(
-    blobs: &Blobs,
-    request: &Request,
-    last: Option<Open>,
-    now_ms: u64,
-) -> Result<(Open, Vec<u8>), BlobError> {
+/// Reads the piece of a request, and the bytes behind it for the next ones.
+fn read(blobs: &Blobs, request: &Request, last: Option<Open>, now_ms: u64) -> Result<Open, BlobError> {
     let Request { id, offset, length, doubts } = request;
+    let doubt = || blobs.doubt(id, now_ms.saturating_sub(DOUBT_AGAIN_MS), now_ms);
     if *doubts {
-        blobs.doubt(id, now_ms.saturating_sub(DOUBT_AGAIN_MS), now_ms)?;
+        doubt()?;
     }
-    let open = match last.filter(|last| last.id == *id && *length > 0) {
-        Some(last) => last,
-        None => blobs.read(id, now_ms).map(|(file, size)| Open { id: id.clone(), file, size })?,
+    let (file, size) = match last.filter(|last| last.id == *id && *length > 0) {
+        Some(last) => (last.file, last.size),
+        None => blobs.read(id, now_ms)?,
     };
-    if offset.saturating_add((*length).into()) > open.size {
+    if offset.saturating_add((*length).into()) > size {
         return Err(BlobError::Wrong("offset".to_owned()));
     }
-    let mut answer = [&[HELD][..], &open.size.to_be_bytes()].concat();
-    let head = answer.len();
-    answer.resize(head + *length as usize, 0);
-    if let Err(error) = open.file.read_exact_at(&mut answer[head..], *offset) {
-        blobs.doubt(id, now_ms.saturating_sub(DOUBT_AGAIN_MS), now_ms)?;
+    let mut bytes = vec![0; if *length == 0 { 0 } else { (size - offset).min(DISK_BYTES as u64) as usize }];
+    if let Err(error) = file.read_exact_at(&mut bytes, *offset) {
+        doubt()?;
         return Err(error.into());
     }
-    Ok((open, answer))
+    Ok(Open { id: id.clone(), file, size, offset: *offset, bytes })
+}
+
+impl Open {
+    fn has(&self, request: &Request) -> bool {
+        let end = request.offset.saturating_add(request.length.into());
+        let is_read = request.offset >= self.offset && end <= self.offset + self.bytes.len() as u64;
+        self.id == request.id && request.length > 0 && is_read
+    }
+
+    fn answer(&self, request: &Request) -> Vec<u8> {
+        let piece = &self.bytes[(request.offset - self.offset) as usize..][..request.length as usize];
+        [&[HELD][..], &self.size.to_be_bytes(), piece].concat()
+    }
 }
 
 /// Keeps a connection to its rate limit. Blobs get what events and headers leave of it.

@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::Runtime;
 
-/// Most nodes of sites that fetch at a time. Each may hold a window of 192 KiB in memory. Others come back later.
+/// Most nodes of sites that fetch at a time. Each may take 300 KiB of memory. Others come back later.
 const SITES_SERVED_MAX: usize = 1_024;
 
 /// Both directions of a stream.
