@@ -74,6 +74,12 @@ fn another_hub_takes_over_and_a_dark_site_catches_up() {
     fleet.cut("store-02");
     fleet.shows("hub-eu", "hubstatus/hub-us", ".spec.rollouts", "true");
     apply(&fleet, "new", "--rollout --waves 1 --manual --takeover-after 1s").ok();
+    let name = fleet.json("hub-eu", &["get", "rollouts"])["items"][0]["metadata"]["name"].clone();
+    run(
+        &fleet,
+        &format!(r#"patch rollout/{} -p {{"spec":{{"coordinator":"hub-x"}}}}"#, name.as_str().unwrap()),
+    )
+    .refused(1, &["no hub"]);
     waits(&fleet, "hub-eu", "Approval");
     fleet.node("hub-eu").kill();
     assert!(waits(&fleet, "hub-us", "Approval")["notes"].to_string().contains("hold for each"));

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::programme::{PROMOTED_ALL, Programme};
 use super::record::{Phase, Rollout, driving};
+use crate::hubs;
 
 /// Gives a resource that is to replace `before` the status that hubs wrote.
 ///
@@ -35,7 +36,10 @@ pub fn keep_status(
     };
     resource["status"] = before.resource["status"].clone();
     match document.kind() {
-        Kind::Rollout => Ok(of_rollout(&Rollout::of(replica, before.clone())?, &mut resource["spec"])),
+        Kind::Rollout => {
+            let refused = of_rollout(&Rollout::of(replica, before.clone())?, &mut resource["spec"]);
+            Ok(refused.or(of_coordinator(replica, &before.resource["spec"], &resource["spec"])?))
+        }
         Kind::Release => Ok(None),
         _ => of_subject(replica, before, resource),
     }
@@ -108,6 +112,15 @@ fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
         }
         _ => None,
     }
+}
+
+/// A rollout that goes to an unknown hub would stand still without a word.
+fn of_coordinator(replica: &Replica, before: &Value, spec: &Value) -> Result<Option<FieldError>, StoreError> {
+    let hub = &spec["coordinator"];
+    if *hub == before["coordinator"] || hubs::enrolled(replica)?.iter().any(|(name, _)| hub == name) {
+        return Ok(None);
+    }
+    Ok(refusal("spec.coordinator", format!("the fleet has no hub {hub}")))
 }
 
 fn refusal(field: &str, message: impl Into<String>) -> Option<FieldError> {
