@@ -190,6 +190,8 @@ fn arguments(planned: &Planned, hubs: &[String]) -> Vec<OsString> {
     };
     if planned.role == Role::Hub {
         words.extend(["--region".into(), (&planned.region).into()]);
+    } else {
+        words.extend(["--render".into(), planned.data_dir.join("config").into()]);
     }
     words.extend(["--data-dir".into(), planned.data_dir.clone().into()]);
     words.extend(["--listen".into(), listen.into(), "--api".into(), api.into()]);
