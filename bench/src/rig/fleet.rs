@@ -141,10 +141,10 @@ impl HubProgram {
         join: Option<String>,
     ) -> anyhow::Result<Self> {
         let dir = dir.join(name);
-        let options =
-            HubOptions { name: Some(name.to_owned()), listen: ANY, api: ANY, join, ..HubOptions::new(&dir) };
-        start_hub(options).await?.stop().await?;
         let quic = std::net::UdpSocket::bind(ANY)?.local_addr()?;
+        let options =
+            HubOptions { name: Some(name.to_owned()), listen: quic, api: ANY, join, ..HubOptions::new(&dir) };
+        start_hub(options).await?.stop().await?;
         let program = Program::start(program, "hub", &dir, quic).await?;
         Ok(Self { program, operator: Operator::at(&dir)?, quic: quic.to_string() })
     }

@@ -21,6 +21,7 @@ use crate::report::Section;
 use crate::rig::ask::edge_options;
 use crate::rig::fleet::{HubProgram, site};
 use crate::rig::operator::Operator;
+use crate::rig::process::cpu_seconds;
 
 /// Refuses the release `bad`, and leaves a trace of it.
 const HOOK: &str =
@@ -79,8 +80,12 @@ async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow:
     fleet.remove(count / 10).await?;
 
     let begun = fleet.roll_out(0, "calm").await?;
+    let cpu = fleet.cpu_seconds()?;
     fleet.runs("calm").await?;
     section.figure("a good change, until all reachable edges run it", begun.elapsed().as_secs_f64(), "s");
+    for ((now, before), whose) in fleet.cpu_seconds()?.into_iter().zip(cpu).zip(["hubs", "edges"]) {
+        section.figure(format!("a good change, CPU of all {whose} meanwhile"), now - before, "s");
+    }
     fleet.shows("calm", |progress| progress["phase"] == "Finished").await?;
 
     let begun = fleet.roll_out(0, "bad").await?;
@@ -158,6 +163,12 @@ impl Fleet {
 
     fn operator(&self) -> &Operator {
         &self.hubs[0].operator
+    }
+
+    /// Returns the CPU time of the hubs, and that of the edges without their commands.
+    fn cpu_seconds(&self) -> anyhow::Result<[f64; 2]> {
+        let hubs = self.hubs.iter().map(|hub| cpu_seconds(hub.program.pid()?));
+        Ok([hubs.sum::<anyhow::Result<f64>>()?, cpu_seconds(std::process::id())?])
     }
 
     /// Starts edges. Half of them prefer each of the first two hubs.
