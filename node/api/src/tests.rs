@@ -3,7 +3,6 @@
 
 mod auditing;
 mod clients;
-mod damage;
 mod impacts;
 mod informing;
 mod kubernetes;

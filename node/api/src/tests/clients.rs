@@ -1,5 +1,6 @@
 //! Tests of what Kubernetes clients and proxies ask for before they read a resource.
 
+mod damage;
 mod events;
 mod serving;
 
