@@ -46,6 +46,7 @@ fn a_site_gets_the_platforms_of_its_machines_and_a_tag_keeps_its_image() {
     push(&partial.dir.display().to_string(), 3).refused(1, &["--platform"]);
     push(&format!("{} --platform linux/s390x", partial.dir.display()), 3).refused(1, &["only for"]);
     push(&format!("{} --platform linux/riscv64", partial.dir.display()), 3).ok();
+    push(&fleet.file("empty.yaml", ""), 4).refused(1, &["it is empty"]);
     push("missing.yaml", 4).refused(1, &["cannot read missing.yaml"]);
 }
 

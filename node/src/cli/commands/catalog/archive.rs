@@ -70,6 +70,10 @@ pub(super) fn identify(path: &Path) -> io::Result<Found> {
     if !metadata.is_file() {
         return Err(io::Error::other("it is no file, chart or OCI layout; name the files one by one"));
     }
+    // A failed export leaves such a file, and a release cannot be mended.
+    if metadata.len() == 0 {
+        return Err(io::Error::other("it is empty"));
+    }
     let is_packed = starts_with(File::open(path)?, GZIP)?;
     let unpacked = || File::open(path).map(MultiGzDecoder::new);
     // Any other file is no tar file from its first bytes on.
