@@ -8,6 +8,7 @@
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 use std::{io, thread};
@@ -42,6 +43,8 @@ pub(in super::super) struct Sled {
     db: Option<sled::Db>,
     log: File,
     dir: PathBuf,
+    /// Bytes of keys and values since sled last wrote its buffers.
+    buffered_bytes: AtomicUsize,
 }
 
 /// Opens sled in a directory that this process has locked.
@@ -81,7 +84,12 @@ impl Sled {
             file.map_err(io_error("syncing", &path))
         };
         sync(CONF_FILE)?;
-        Ok(Sled { db: Some(db), log: sync(LOG_FILE)?, dir: dir.to_path_buf() })
+        Ok(Sled {
+            db: Some(db),
+            log: sync(LOG_FILE)?,
+            dir: dir.to_path_buf(),
+            buffered_bytes: AtomicUsize::new(0),
+        })
     }
 
     pub(super) fn get(&self, entry: &[u8], key: Option<&[u8]>) -> Result<Option<Vec<u8>>, StoreError> {
@@ -102,7 +110,13 @@ impl Sled {
                 None => batch.remove(entry.as_slice()),
             }
         }
+        let bytes =
+            changes.iter().map(|(entry, value)| entry.len() + value.as_ref().map_or(0, Vec::len)).sum();
         guarded(&self.dir, "applying a batch", None, || {
+            if self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed) >= BUFFERED_BYTES_MAX {
+                self.db().flush()?;
+                self.buffered_bytes.store(bytes, Ordering::Relaxed);
+            }
             self.db().apply_batch(batch)?;
             // Sled logs the count after the batch, so a log without the batch also lacks the count.
             self.db().open_tree(COUNTS_TREE)?.insert(name, count.as_slice()).map(drop)
@@ -123,6 +137,7 @@ impl Sled {
 
     pub(super) fn flush(&self) -> Result<(), StoreError> {
         guarded(&self.dir, "flushing", None, || self.db().flush())?;
+        self.buffered_bytes.store(0, Ordering::Relaxed);
         self.log.sync_data().map_err(io_error("syncing the log", &self.dir.join(LOG_FILE)))?;
         self.sync_blobs()
     }
@@ -226,6 +241,13 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
 /// With 1 MiB, filling a store takes twice the memory. Half the present size would save a site one of its
 /// four MiB. It would also halve the size of runs, and filling a hub's store would take a seventh longer.
 const SEGMENT_BYTES: usize = 512 << 10;
+
+/// Bytes from which on a writer waits until sled has written its buffers.
+///
+/// Sled gives each full segment to one of seven threads, and that pool may fail to grow. A writer that needs a new
+/// segment waits for a truncation in the same pool, with a lock that those threads need. So seven segments under
+/// way can deadlock.
+const BUFFERED_BYTES_MAX: usize = SEGMENT_BYTES;
 
 /// Interval in milliseconds at which sled's thread writes, collects garbage and syncs.
 ///
