@@ -4,6 +4,7 @@
 //!
 //! - **Durability.** A flush returns once the device has everything. No panic of an engine escapes
 //!   (`disk/engine.rs`, with one file below it for each engine).
+//! - **Cheap flushes.** A small flush is one write and one sync of a journal (`disk/journal.rs`).
 //! - **Integrity.** Every record carries a checksum over its key and value (`disk/record.rs`).
 //! - **Large values.** Sled moves large pages into files that our flush does not sync. This module therefore
 //!   splits large values (`disk/record.rs`).
@@ -28,6 +29,7 @@ mod durable_watermark;
 mod engine;
 mod files;
 mod generation;
+mod journal;
 mod migrate;
 mod record;
 
@@ -87,7 +89,7 @@ const WRITTEN_TIMES: u64 = 4;
 /// values of 8 MiB, one after the other, took 238 MiB until the store closed. Equal bytes in batches of eight
 /// 8 KB records took 21 MiB.
 ///
-/// Dropping the store closes it. [`close`](DiskStore::close) also makes the acknowledgement mark durable.
+/// Dropping the store closes it, and logs a failure. [`close`](DiskStore::close) returns it.
 #[derive(Debug)]
 pub struct DiskStore {
     /// The generation that holds the records.
@@ -170,11 +172,15 @@ impl DiskStore {
         &self.directory.path
     }
 
-    /// Closes the store and makes the acknowledgement mark durable.
+    /// Closes the store: empties the journal into the engine, and makes the acknowledgement mark durable.
     ///
     /// Flushed batches are kept even if this fails.
-    pub fn close(self) -> Result<(), StoreError> {
-        if self.poisoned { Ok(()) } else { self.held.sync_mark() }
+    pub fn close(mut self) -> Result<(), StoreError> {
+        self.close_once()
+    }
+
+    fn close_once(&mut self) -> Result<(), StoreError> {
+        if std::mem::replace(&mut self.poisoned, true) { Ok(()) } else { self.held.close() }
     }
 
     fn check_open(&self) -> Result<(), StoreError> {
@@ -220,7 +226,7 @@ impl DiskStore {
 
     /// Reads an entry of a record.
     fn read(&self, key: &[u8], entry_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.held.engine.get(entry_key, Some(key))
+        self.held.get(entry_key, key)
     }
 
     /// Adds the change of one record to `changes`, pieces included, and removes the pieces of its old value.
@@ -282,7 +288,7 @@ impl DiskStore {
             Some(rewrite) => rewrite,
             None => Rewrite::begin(&self.directory, self.engine(), &self.options)?,
         };
-        if !rewrite.copy(&self.held.engine)? {
+        if !rewrite.copy(&self.held)? {
             self.rewrite = Some(rewrite);
             return Ok(Rewriting::UnderWay);
         }
@@ -337,8 +343,8 @@ impl Store for DiskStore {
         if start >= end {
             return Ok(());
         }
-        let mut heads = self.held.engine.entries(record::head_key(start)..record::head_key(end))?;
-        while let Some((entry_key, head)) = heads.next(order)? {
+        let mut heads = self.held.entries(record::head_key(start)..record::head_key(end), order)?;
+        while let Some((entry_key, head)) = heads.next()? {
             let key = record::key_of_head(&entry_key).expect("the range holds heads alone");
             if visit(key, &self.value(key, &head)?).is_break() {
                 break;
@@ -394,6 +400,9 @@ impl Store for DiskStore {
 
 impl Drop for DiskStore {
     fn drop(&mut self) {
+        if let Err(error) = self.close_once() {
+            tracing::error!(%error, "the store did not close in order; the next start reads its journal");
+        }
         self.wait_for_retired();
     }
 }

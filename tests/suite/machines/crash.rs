@@ -150,14 +150,14 @@ fn the_disk_is_synced_before_a_write_is_acknowledged() {
     if Command::new("strace").arg("--version").stdout(Stdio::null()).status().is_err() {
         return skipped("strace", "it is not there");
     }
-    for (engine, file) in [("sled", "db"), ("redb", "records.redb")] {
+    for engine in ["sled", "redb"] {
         let mut fleet = Fleet::new();
         fleet.node("hub-eu").stop();
         fleet.cli("hub-eu", &["migrate-store", "--to", engine]).ok();
         fleet.node("hub-eu").restart();
         match traced_writes(&mut fleet) {
             Err(why) => return skipped("ptrace", &why),
-            Ok(writes) => writes.iter().for_each(|calls| assert_synced_between(calls, &format!("/{file}>"))),
+            Ok(writes) => writes.iter().for_each(|calls| assert_synced_between(calls, "/journal>")),
         }
     }
 }

@@ -186,15 +186,15 @@ fn flipped_bytes_never_panic_and_never_invent() {
     }
     fleet.node("hub-eu").stop();
     let dir = fleet.path("hub-eu");
-    let whole = std::fs::read(dir.join("store/generation.1/db")).unwrap();
-    let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
     let mut read = 0;
     for step in 0..12 {
         let damaged = fleet.path(&format!("damaged-{step}"));
         copy_dir(&dir, &damaged);
-        let mut bytes = whole.clone();
+        let file = damaged.join("store/generation.1").join(if step % 4 == 3 { "journal" } else { "db" });
+        let mut bytes = std::fs::read(&file).unwrap();
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         bytes[used * step / 12] ^= 0x41;
-        std::fs::write(damaged.join("store/generation.1/db"), bytes).unwrap();
+        std::fs::write(file, bytes).unwrap();
         // The hub either refuses with a reason, or serves its undamaged data.
         let log = fleet.path(&format!("damaged-{step}.log"));
         let (served, code) = read_damaged(&damaged, &log);

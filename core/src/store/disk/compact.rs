@@ -8,7 +8,7 @@
 //! the other generation.
 
 use super::directory::Directory;
-use super::engine::{Change, Engine, StoreEngine};
+use super::engine::{Change, StoreEngine};
 use super::generation::{Generation, Sizes};
 use super::{DiskOptions, record};
 use crate::store::{Order, StoreError};
@@ -50,12 +50,12 @@ impl Rewrite {
     }
 
     /// Copies the next part and makes it durable. Returns true once every entry is copied.
-    pub(super) fn copy(&mut self, from: &Engine) -> Result<bool, StoreError> {
-        let mut entries = from.entries(self.next.clone()..vec![u8::MAX])?;
+    pub(super) fn copy(&mut self, from: &Generation) -> Result<bool, StoreError> {
+        let mut entries = from.entries(self.next.clone()..vec![u8::MAX], Order::Ascending)?;
         let mut part = vec![];
         let mut bytes = 0;
         while bytes < STEP_BYTES {
-            let Some((entry_key, value)) = entries.next(Order::Ascending)? else {
+            let Some((entry_key, value)) = entries.next()? else {
                 self.next = vec![u8::MAX];
                 self.apply(part)?;
                 return Ok(true);
@@ -70,15 +70,14 @@ impl Rewrite {
 
     /// Returns the new generation, complete and durable.
     pub(super) fn finish(mut self) -> Result<Generation, StoreError> {
-        self.to.flush()?;
-        self.to.sync_mark()?;
+        self.to.close()?;
         Ok(self.to)
     }
 
     /// Makes every later flush fail, like a device that cannot sync.
     #[cfg(test)]
     pub(super) fn fail(&mut self) {
-        self.to.engine.fail_to_sync();
+        self.to.fail_to_sync();
     }
 
     fn apply(&mut self, part: Vec<Change>) -> Result<(), StoreError> {

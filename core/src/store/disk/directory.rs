@@ -5,6 +5,7 @@
 //! | `format` | `driftless store format N` on its first line, `generation N` on its second; replaced as a whole |
 //! | `lock` | locked while a store is open; holds the process id of the last holder |
 //! | `generation.N/acknowledged` | the acknowledgement mark |
+//! | `generation.N/journal` | the flushes that the engine does not have yet: `disk/journal.rs` |
 //! | `generation.N/db`, `conf`, `snap.*`, `blobs/` | sled, in format 2; `blobs/` stays empty |
 //! | `generation.N/records.redb` | redb, in format 3 |
 //! | `before-format-N/` | a backup of the store from before its migration to format N: `disk/migrate.rs` |

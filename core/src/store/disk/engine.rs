@@ -27,7 +27,7 @@ pub use self::sled::BACKGROUND_MS;
 pub(super) type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// An entry: its key and its value.
-type Entry = (Vec<u8>, Vec<u8>);
+pub(super) type Entry = (Vec<u8>, Vec<u8>);
 
 /// The database that keeps a store's records in files.
 ///

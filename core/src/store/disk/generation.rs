@@ -1,34 +1,48 @@
-//! One generation of a store, in a directory of its own: an engine and its acknowledgement mark.
+//! One generation of a store, in a directory of its own: an engine, its journal and its acknowledgement mark.
 //!
 //! A store has one generation, and a second one only during compaction: see `disk/compact.rs`.
+//!
+//! Changes go to the journal while they fit. Then the engine gets the journal's changes, and all further ones until the
+//! next flush. A crash in between is harmless. The engine has either its old count, and the journal repeats what it
+//! may lack. Or it has the new count, which follows the journal's changes, and the journal no longer counts.
 
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::DiskOptions;
 use super::durable_watermark::{MARK_FILE, Mark};
-use super::engine::{Change, Engine, StoreEngine, damaged};
+use super::engine::{self, Change, Engine, Entry, StoreEngine, damaged};
 use super::files::{io_error, sync_dir};
+use super::journal::{Changed, Journal};
 use super::record::{self, Head};
-use crate::store::StoreError;
+use crate::store::{Order, StoreError};
 
 /// Name of the record that counts flushes. Since format 2 it also holds the live bytes.
 const COUNT_NAME: &[u8] = b"flushes";
 const COUNT_BYTES: usize = 8;
 
-/// An engine and its mark.
+/// An engine, its journal and its mark.
 #[derive(Debug)]
 pub(super) struct Generation {
-    pub(super) engine: Engine,
+    engine: Engine,
+    journal: Journal,
     /// Bytes of all keys and values. A crash may leave the last batch uncounted. Compaction counts from the
     /// start.
     pub(super) live_bytes: u64,
     /// Flushes since this generation was created. A count lost in a crash is not restored.
     flushes: u64,
-    /// Whether the owner applied a batch since the last flush.
-    unflushed: bool,
+    unflushed: Unflushed,
     mark: Mark,
     dir: PathBuf,
+}
+
+/// The place of the changes since the last flush.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Unflushed {
+    None,
+    InJournal,
+    InEngine,
 }
 
 impl Generation {
@@ -56,46 +70,104 @@ impl Generation {
         }
         let engine = Engine::open(engine, dir, options)?;
         sync_dir(dir)?;
-        let counted = read_count(dir, &engine)?;
-        let (mark, flushes) =
-            settle_mark(dir, mark, counted.map(|count| count.flushes), options.accept_loss)?;
-        let live_bytes = counted.map_or(0, |count| count.live_bytes);
-        let unflushed = false;
-        let dir = dir.to_path_buf();
-        let mut generation = Generation { engine, live_bytes, flushes, unflushed, mark, dir };
-        if counted.map_or(0, |count| count.flushes) != flushes {
+        let counted = read_count(dir, &engine)?.unwrap_or_default();
+        let (journal, live_bytes) = Journal::open(dir, counted.flushes)?;
+        let found = counted.flushes + journal.records();
+        let (mark, flushes) = settle_mark(dir, mark, found, options.accept_loss)?;
+        let live_bytes = live_bytes.unwrap_or(counted.live_bytes);
+        let (unflushed, dir) = (Unflushed::None, dir.to_path_buf());
+        let mut generation = Generation { engine, journal, live_bytes, flushes, unflushed, mark, dir };
+        if found != flushes {
             tracing::warn!(dir = %generation.dir.display(), flushes, "accepted a loss of acknowledged flushes");
+            generation.hand_over()?;
             generation.apply(&[], &[])?;
             generation.flush()?;
         }
         Ok(generation)
     }
 
-    /// Applies changes, and the count that the next flush will have. `sizes` holds the sizes of the changed
-    /// records.
+    /// Reads one entry. A failure names `key`, the record that the entry belongs to.
+    pub(super) fn get(&self, entry: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        match self.journal.get(entry) {
+            Some(value) => Ok(value.clone()),
+            None => self.engine.get(entry, Some(key)),
+        }
+    }
+
+    /// Returns the entries of a range, which must not end before its start.
+    pub(super) fn entries(&self, range: Range<Vec<u8>>, order: Order) -> Result<Entries<'_>, StoreError> {
+        let changed = self.journal.range(range.clone());
+        Ok(Entries { stored: self.engine.entries(range)?, next_stored: None, changed, order })
+    }
+
+    /// Applies changes. `sizes` holds the sizes of the changed records.
     pub(super) fn apply(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
+        if self.unflushed != Unflushed::InEngine && self.journal.add(changes) {
+            self.unflushed = Unflushed::InJournal;
+        } else {
+            self.hand_over()?;
+        }
         for Sizes { before, after, .. } in sizes {
             self.live_bytes = (self.live_bytes + after).saturating_sub(*before);
         }
+        if self.unflushed == Unflushed::InEngine { self.apply_to_engine(changes) } else { Ok(()) }
+    }
+
+    /// Gives the journal's changes to the engine, which also takes all further ones until the next flush.
+    fn hand_over(&mut self) -> Result<(), StoreError> {
+        // After a crash, the journal's older values would otherwise replace a part of these changes.
+        if self.unflushed == Unflushed::InJournal {
+            self.flush()?;
+        }
+        self.unflushed = Unflushed::InEngine;
+        let changes = self.journal.take();
+        if changes.is_empty() { Ok(()) } else { self.apply_to_engine(&changes) }
+    }
+
+    /// Applies changes, and the count that the next flush will have.
+    fn apply_to_engine(&mut self, changes: &[Change]) -> Result<(), StoreError> {
         let count = [(self.flushes + 1).to_be_bytes(), self.live_bytes.to_be_bytes()].concat();
-        self.unflushed = true;
         self.engine.apply(changes, &(COUNT_NAME.to_vec(), record::encode(COUNT_NAME, &count).0))
     }
 
     /// Returns once every applied batch is on the device. Returns at once if there is nothing to flush.
     pub(super) fn flush(&mut self) -> Result<(), StoreError> {
-        if !self.unflushed {
-            return Ok(());
+        match self.unflushed {
+            Unflushed::None => return Ok(()),
+            Unflushed::InJournal => self.journal.write(self.live_bytes)?,
+            Unflushed::InEngine => {
+                self.engine.flush()?;
+                self.journal.restart(self.flushes + 1);
+            }
         }
-        self.engine.flush()?;
         self.flushes += 1;
-        self.unflushed = false;
-        self.mark.write(self.flushes).map_err(io_error("writing the mark", &self.dir.join(MARK_FILE)))
+        self.unflushed = Unflushed::None;
+        let written = self.mark.write(self.flushes);
+        written.map_err(|error| io_error("writing the mark", &self.dir.join(MARK_FILE))(error))?;
+        // The first release knows no journal. A mark beyond the engine's count makes it refuse the store.
+        if self.journal.records() == 1 { self.sync_mark() } else { Ok(()) }
     }
 
-    /// Makes the mark durable. A flush leaves that to the operating system.
-    pub(super) fn sync_mark(&self) -> Result<(), StoreError> {
+    /// Makes everything durable in the engine, and the mark too. Each release then reads the generation.
+    pub(super) fn close(&mut self) -> Result<(), StoreError> {
+        self.flush()?;
+        if self.journal.records() > 0 {
+            self.hand_over()?;
+            self.flush()?;
+        }
+        self.sync_mark()
+    }
+
+    /// Makes the mark durable. Most flushes leave that to the operating system.
+    fn sync_mark(&self) -> Result<(), StoreError> {
         self.mark.sync().map_err(io_error("syncing the mark", &self.dir.join(MARK_FILE)))
+    }
+
+    /// Makes every later flush fail, like a device that cannot sync.
+    #[cfg(test)]
+    pub(super) fn fail_to_sync(&mut self) {
+        self.engine.fail_to_sync();
+        self.journal.fail_to_sync();
     }
 
     /// Closes the engine and removes the directory.
@@ -106,7 +178,40 @@ impl Generation {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+/// The entries of a range: those of the engine, with the journal's changes.
+pub(super) struct Entries<'a> {
+    stored: engine::Entries<'a>,
+    /// An entry of the engine that follows a changed one.
+    next_stored: Option<Entry>,
+    changed: Changed<'a>,
+    order: Order,
+}
+
+impl Entries<'_> {
+    pub(super) fn next(&mut self) -> Result<Option<Entry>, StoreError> {
+        loop {
+            let stored = match self.next_stored.take() {
+                Some(stored) => Some(stored),
+                None => self.stored.next(self.order)?,
+            };
+            let mut rest = self.changed.clone();
+            let is_ascending = self.order == Order::Ascending;
+            let changed = if is_ascending { rest.next() } else { rest.next_back() };
+            let Some((key, value)) = changed else { return Ok(stored) };
+            match stored {
+                Some((replaced, _)) if replaced == *key => {}
+                Some(stored) if (stored.0 < *key) == is_ascending => return Ok(Some(stored)),
+                later => self.next_stored = later,
+            }
+            self.changed = rest;
+            if let Some(value) = value {
+                return Ok(Some((key.clone(), value.clone())));
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
 struct Count {
     flushes: u64,
     live_bytes: u64,
@@ -129,15 +234,14 @@ fn read_count(dir: &Path, engine: &Engine) -> Result<Option<Count>, StoreError> 
     }
 }
 
-/// Compares the count inside the engine with the mark outside. Returns the mark and the count to continue
+/// Compares the flushes of engine and journal with the mark. Returns the mark and the count to continue
 /// from.
 fn settle_mark(
     dir: &Path,
     mark: Option<Mark>,
-    counted: Option<u64>,
+    count: u64,
     accept_loss: bool,
 ) -> Result<(Mark, u64), StoreError> {
-    let count = counted.unwrap_or(0);
     match mark {
         Some(mark) if mark.flushes() <= count => Ok((mark, count)),
         Some(mark) if accept_loss => {

@@ -36,11 +36,12 @@ pub(super) fn migrate(
     directory.remove_others()?;
     let bytes = directory.bytes().map_err(io_error("measuring the store", &directory.path))?;
     directory.check_room(bytes)?;
-    let former = Generation::open(&directory.files(), directory.engine(), options)?;
+    let mut former = Generation::open(&directory.files(), directory.engine(), options)?;
     let mut rewrite = Rewrite::begin(directory, to, options)?;
-    while !rewrite.copy(&former.engine)? {}
+    while !rewrite.copy(&former)? {}
     drop(rewrite.finish()?);
     // Closing the old engine makes the backup complete.
+    former.close()?;
     drop(former);
     let backup = back_up(directory, to)?;
     directory.switch(to)?;

@@ -9,6 +9,7 @@ mod damage;
 mod device;
 mod encodings;
 mod garbage;
+mod journal;
 mod migration;
 mod sled_files;
 
@@ -48,7 +49,7 @@ fn a_failed_sync_poisons_and_keeps_what_was_flushed() {
         let (dir, mut store) = new(engine);
         put(&mut store, "till-1", b"open");
         store.flush().unwrap();
-        store.held.engine.fail_to_sync();
+        store.held.fail_to_sync();
 
         let store = conformance::poisoned_after_a_failed_flush(store);
 
@@ -261,8 +262,8 @@ fn insert(store: &mut DiskStore, entry_key: Vec<u8>, value: Vec<u8>) {
 
 /// Counts the heads and pieces.
 fn entries(store: &DiskStore) -> usize {
-    let mut entries = store.held.engine.entries(record::head_key(b"")..vec![u8::MAX]).unwrap();
-    std::iter::from_fn(|| entries.next(Order::Ascending).unwrap()).count()
+    let mut entries = store.held.entries(record::head_key(b"")..vec![u8::MAX], Order::Ascending).unwrap();
+    std::iter::from_fn(|| entries.next().unwrap()).count()
 }
 
 /// Returns the directory of the current generation.

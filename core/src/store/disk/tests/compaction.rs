@@ -59,7 +59,7 @@ fn a_switch_that_is_cut_short_leaves_one_of_two_whole_stores() {
         (0..10).for_each(|round| change(&mut store, &mut model, round));
         store.flush().unwrap();
         let mut rewrite = Rewrite::begin(&store.directory, engine, &store.options).unwrap();
-        while !rewrite.copy(&store.held.engine).unwrap() {}
+        while !rewrite.copy(&store.held).unwrap() {}
         let _anew = rewrite.finish().unwrap();
 
         let before = copy(dir.path());

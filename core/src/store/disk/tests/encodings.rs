@@ -1,6 +1,7 @@
 //! Entries and files of a disk store have the encodings that `core/src/encodings.txt` shows.
 
 use super::super::durable_watermark::Mark;
+use super::super::journal::{JOURNAL_FILE, Journal};
 use super::super::record::{encode, head_key, piece_key};
 use super::*;
 use crate::testing::{EncodingTable, EncodingUse::Stored};
@@ -17,7 +18,13 @@ fn entries_and_files_keep_their_encodings() {
     Mark::create(dir.path()).unwrap().write(258).unwrap();
     let mut watermark = fs::read(dir.path().join(MARK_FILE)).unwrap();
     watermark.truncate(16);
+    let (mut journal, _) = Journal::open(dir.path(), 258).unwrap();
+    assert!(journal.add(&[(b"till-1".to_vec(), Some(b"open".to_vec())), (b"till-2".to_vec(), None)]));
+    journal.write(10).unwrap();
+    let mut records = fs::read(dir.path().join(JOURNAL_FILE)).unwrap();
+    records.truncate(50);
     TABLE.check([
+        ("disk/journal", Stored, records),
         ("disk/format of sled", Stored, format(&sled)),
         ("disk/format of redb", Stored, format(&redb)),
         ("disk/watermark", Stored, watermark),

@@ -2,8 +2,8 @@
 //! The power fails while a real store is written to: what was acknowledged is there, and nothing is torn.
 //!
 //! What is modelled: the engine's file holds what it did when the last `sync_data` of it returned, and of every 4 KiB
-//! that were written since, either all or nothing, each for itself; or none of them. So is the acknowledgement mark,
-//! which is one page. Some losses are within a flush: redb writes for that alone. What is not: a device that forgets
+//! that were written since, either all or nothing, each for itself; or none of them. So are the journal and
+//! the acknowledgement mark. Some losses are within a flush: redb writes for that alone. What is not: a device that forgets
 //! what it was told to sync, and files that sled writes only when it opens (`conf`, `snap.*`), which stay as they were
 //! found; and the format record, which is replaced and synced as a whole. Nothing is in `blobs/`, by the size of our records.
 //!
@@ -31,6 +31,7 @@ const OPERATIONS_MAX: u64 = 60;
 /// Profiles that are written one by one, beside two that are always written together.
 const PROFILES: u64 = 12;
 const MARK: &str = "acknowledged";
+const JOURNAL: &str = "journal";
 
 type Files = BTreeMap<&'static str, Vec<u8>>;
 
@@ -60,8 +61,12 @@ impl Synced {
 
 /// The files that are written while a store is open.
 fn files(store: &DiskStore) -> Files {
-    let names = [file_of(store.engine()), MARK];
-    names.into_iter().map(|name| (name, std::fs::read(held(store.dir()).join(name)).unwrap())).collect()
+    let read = |name| match std::fs::read(held(store.dir()).join(name)) {
+        // The first flush makes the journal.
+        Err(error) if name == JOURNAL && error.kind() == std::io::ErrorKind::NotFound => vec![],
+        read => read.unwrap(),
+    };
+    [file_of(store.engine()), MARK, JOURNAL].into_iter().map(|name| (name, read(name))).collect()
 }
 
 impl Store for Synced {
@@ -78,6 +83,9 @@ impl Store for Synced {
         if self.inner.engine() == StoreEngine::Redb {
             // It writes what it syncs, and nothing else: much at once is durable without a flush.
             self.remember();
+        } else {
+            // A batch that does not fit into the journal syncs what is there.
+            self.files.lock().unwrap()[1].insert(JOURNAL, files(&self.inner).remove(JOURNAL).unwrap());
         }
         Ok(())
     }

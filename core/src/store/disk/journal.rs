@@ -1,0 +1,219 @@
+//! The journal: a small file in front of the engine, in which a flush costs one write and one sync.
+//!
+//! An engine's flush costs several times as much. Sled wakes seven threads and waits for the device twice. Its file
+//! also grows, so the file system syncs its own journal. This file keeps its size and its blocks.
+//!
+//! The journal holds the changes since the engine's last flush, in the file and in memory. Once it is full, the
+//! generation hands them to the engine, and the journal starts over.
+//!
+//! Each flush appends a record: checksum, length, live bytes of the store, changes. A checksum also covers the one
+//! before it, and the first covers the engine's count of flushes. So records of earlier rounds never count, and a torn
+//! record ends the journal. The acknowledgement mark tells a torn record from a lost one.
+
+use std::collections::{BTreeMap, btree_map};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use super::engine::Change;
+use super::files::{io_error, sync_dir};
+use crate::event::codec::{DecodeError, Reader, Writer};
+use crate::store::{BATCH_KEYS_MAX, StoreError};
+
+/// Name of the file in the generation's directory.
+pub(super) const JOURNAL_FILE: &str = "journal";
+/// Size of the file. Some 200 commits of one event fit.
+pub(super) const JOURNAL_BYTES: usize = 64 << 10;
+
+const PAGE_BYTES: usize = 4 << 10;
+const CHECKSUM_BYTES: usize = 16;
+/// Bytes of a record beside its changes: checksum, length, live bytes.
+const HEADER_BYTES: usize = CHECKSUM_BYTES + 4 + 8;
+
+type Checksum = [u8; CHECKSUM_BYTES];
+
+/// Changed entries in the order of their keys. `None` is a removal.
+pub(super) type Changed<'a> = btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>;
+
+/// The changes that the engine does not have yet.
+#[derive(Debug)]
+pub(super) struct Journal {
+    changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The encoded changes since the last record.
+    unwritten: Writer,
+    /// Number of records, their bytes, and the checksum of the last one.
+    records: u64,
+    written_bytes: usize,
+    last: Checksum,
+    /// The file, from the first record of this run on. A store that is only read gets none.
+    file: Option<File>,
+    dir: PathBuf,
+}
+
+impl Journal {
+    /// Reads the records that follow a flush of the engine. Also returns the live bytes as of the last one.
+    pub(super) fn open(dir: &Path, flushes: u64) -> Result<(Self, Option<u64>), StoreError> {
+        let path = dir.join(JOURNAL_FILE);
+        let mut bytes = Vec::new();
+        match File::open(&path).and_then(|file| file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            read => drop(read.map_err(io_error("reading the journal", &path))?),
+        }
+        let mut journal = Self {
+            changes: BTreeMap::new(),
+            unwritten: Writer::default(),
+            records: 0,
+            written_bytes: 0,
+            last: first_link(flushes),
+            file: None,
+            dir: dir.to_path_buf(),
+        };
+        let mut live_bytes = None;
+        while let Some(record) = Record::read(&bytes[journal.written_bytes..], &journal.last) {
+            journal.changes.extend(record.changes);
+            journal.records += 1;
+            journal.written_bytes += record.bytes;
+            journal.last = record.checksum;
+            live_bytes = Some(record.live_bytes);
+        }
+        Ok((journal, live_bytes))
+    }
+
+    /// Returns the number of flushes that the journal holds.
+    pub(super) fn records(&self) -> u64 {
+        self.records
+    }
+
+    /// Returns the change of an entry, if there is one.
+    pub(super) fn get(&self, entry: &[u8]) -> Option<&Option<Vec<u8>>> {
+        self.changes.get(entry)
+    }
+
+    /// Returns the changes of a range, which must not end before its start.
+    pub(super) fn range(&self, range: Range<Vec<u8>>) -> Changed<'_> {
+        self.changes.range(range)
+    }
+
+    /// Takes changes for the next record. Returns false, and changes nothing, if they do not fit.
+    pub(super) fn add(&mut self, changes: &[Change]) -> bool {
+        let before = self.unwritten.bytes.len();
+        let room = JOURNAL_BYTES.saturating_sub(self.written_bytes + HEADER_BYTES + before);
+        // Each change has a tag, and two lengths of at most three bytes.
+        let bytes = |(entry, value): &Change| 7 + entry.len() + value.as_ref().map_or(0, Vec::len);
+        if changes.iter().map(bytes).sum::<usize>() >= room
+            || self.changes.len() + changes.len() > BATCH_KEYS_MAX
+        {
+            return false;
+        }
+        for (entry, value) in changes {
+            self.unwritten.blob(entry);
+            self.unwritten.byte(value.is_some().into());
+            value.iter().for_each(|value| self.unwritten.blob(value));
+        }
+        self.changes.extend(changes.iter().cloned());
+        true
+    }
+
+    /// Appends the changes since the last record, and returns once they are on the device.
+    pub(super) fn write(&mut self, live_bytes: u64) -> Result<(), StoreError> {
+        let changes = std::mem::take(&mut self.unwritten).bytes;
+        let length = u32::try_from(changes.len()).expect("the changes fit into the file");
+        let mut record =
+            [&[0; CHECKSUM_BYTES][..], &length.to_be_bytes(), &live_bytes.to_be_bytes(), &changes].concat();
+        self.last = checksum(&self.last, &record[CHECKSUM_BYTES..]);
+        record[..CHECKSUM_BYTES].copy_from_slice(&self.last);
+        let file = match &self.file {
+            Some(file) => file,
+            None => self.file.insert(allocate(&self.dir)?),
+        };
+        let written = file.write_all_at(&record, self.written_bytes as u64).and_then(|()| file.sync_data());
+        written.map_err(|error| io_error("writing the journal", &self.dir.join(JOURNAL_FILE))(error))?;
+        self.records += 1;
+        self.written_bytes += record.len();
+        Ok(())
+    }
+
+    /// Gives up all changes, for the engine. The file keeps them until the first record after [`Journal::restart`].
+    pub(super) fn take(&mut self) -> Vec<Change> {
+        assert!(self.unwritten.bytes.is_empty(), "the file has every change that the engine gets");
+        std::mem::take(&mut self.changes).into_iter().collect()
+    }
+
+    /// Starts over after a flush of the engine.
+    pub(super) fn restart(&mut self, flushes: u64) {
+        assert!(self.changes.is_empty(), "the engine has every change");
+        (self.records, self.written_bytes, self.last) = (0, 0, first_link(flushes));
+    }
+
+    /// Makes every later write fail, like a device that cannot sync.
+    #[cfg(test)]
+    pub(super) fn fail_to_sync(&mut self) {
+        self.file = Some(OpenOptions::new().write(true).open("/dev/null").expect("the null device"));
+    }
+}
+
+/// One flush, as the file has it.
+struct Record {
+    checksum: Checksum,
+    bytes: usize,
+    live_bytes: u64,
+    changes: Vec<Change>,
+}
+
+impl Record {
+    /// Reads the record at the start of `bytes`, if it is whole and follows the checksum `before`.
+    fn read(bytes: &[u8], before: &Checksum) -> Option<Self> {
+        let (stored, checked) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
+        let (length, rest) = checked.split_first_chunk()?;
+        let (live_bytes, rest) = rest.split_first_chunk()?;
+        let changes = rest.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
+        let size = HEADER_BYTES + changes.len();
+        if checksum(before, &bytes[CHECKSUM_BYTES..size]) != *stored {
+            return None;
+        }
+        let live_bytes = u64::from_be_bytes(*live_bytes);
+        Some(Self { checksum: *stored, bytes: size, live_bytes, changes: decode(changes).ok()? })
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
+    let mut reader = Reader::new(bytes);
+    let mut changes = vec![];
+    while reader.remaining() > 0 {
+        let entry = reader.blob(JOURNAL_BYTES, "the key of an entry")?.to_vec();
+        let is_put = reader.byte("a change")? != 0;
+        let value = is_put.then(|| reader.blob(JOURNAL_BYTES, "the value of an entry")).transpose()?;
+        changes.push((entry, value.map(<[u8]>::to_vec)));
+    }
+    Ok(changes)
+}
+
+/// Opens the file, and gives it all its blocks. A sync then has nothing to tell the file system.
+fn allocate(dir: &Path) -> Result<File, StoreError> {
+    let path = dir.join(JOURNAL_FILE);
+    let open = || {
+        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+        let mut length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+        // Linux would cache one large write as a unit, and count all of it as written with each record.
+        while length < JOURNAL_BYTES {
+            let zeros = &[0; PAGE_BYTES][length % PAGE_BYTES..];
+            file.write_all_at(zeros, length as u64)?;
+            length += zeros.len();
+        }
+        file.sync_all().map(|()| file)
+    };
+    let file = open().map_err(io_error("creating the journal", &path))?;
+    sync_dir(dir)?;
+    Ok(file)
+}
+
+fn first_link(flushes: u64) -> Checksum {
+    u128::from(flushes).to_be_bytes()
+}
+
+fn checksum(before: &Checksum, record: &[u8]) -> Checksum {
+    let hash = blake3::Hasher::new().update(before).update(record).finalize();
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
