@@ -114,13 +114,14 @@ pub struct Statement {
 }
 
 /// The first place of each chain with a statement.
-type Sources = BTreeMap<ChainId, u64>;
+type Sources = Vec<(ChainId, u64)>;
 
 /// The enrolled keys of a fleet, their revocations, and the chains that fork.
 #[derive(Debug, Clone)]
 pub struct Authority {
     fleet: FleetId,
-    enrolments: BTreeMap<Author, BTreeMap<Enrolment, Sources>>,
+    /// Both lists are sorted. Nearly all have one element, for which a tree would take 2 KB.
+    enrolments: BTreeMap<Author, Vec<(Enrolment, Sources)>>,
     revocations: BTreeMap<Author, Revocations>,
     /// The first forked place of each chain.
     forks: BTreeMap<Scope, BTreeMap<ChainId, u64>>,
@@ -148,7 +149,7 @@ impl Authority {
     pub fn enrolments(&self, author: &Author) -> impl Iterator<Item = &Enrolment> {
         let said = self.enrolments.get(author).into_iter().flatten();
         said.filter(|(enrolment, sources)| {
-            sources.keys().any(|chain| self.could_enrol(&chain.author, enrolment))
+            sources.iter().any(|(chain, _)| self.could_enrol(&chain.author, enrolment))
         })
         .map(|(enrolment, _)| enrolment)
     }
@@ -163,6 +164,25 @@ impl Authority {
     /// Returns every enrolled key with its roles, revoked or not.
     pub fn enrolled(&self) -> impl Iterator<Item = (&Author, &Enrolment)> {
         self.enrolments.keys().flat_map(|author| self.enrolments(author).map(move |what| (author, what)))
+    }
+
+    /// Returns the part of [`Authority::enrolled`] that names hubs, each key with its hub's name.
+    pub fn hubs(&self) -> impl Iterator<Item = (&Author, &str)> {
+        let named = self
+            .enrolments
+            .iter()
+            .filter(|(_, said)| said.iter().any(|(what, _)| matches!(what, Enrolment::Hub { .. })));
+        named.flat_map(|(author, _)| {
+            self.enrolments(author).filter_map(move |what| match what {
+                Enrolment::Hub { name } => Some((author, name.as_str())),
+                Enrolment::Site { .. } => None,
+            })
+        })
+    }
+
+    /// Returns whether any event revokes a key. Without one, no key is revoked or disowned.
+    pub fn has_revocations(&self) -> bool {
+        !self.revocations.is_empty()
     }
 
     /// Returns whether an effective revocation names the key.
@@ -311,10 +331,9 @@ impl Authority {
         let Statement { key, claim, chain, seq } = statement;
         match claim {
             Claim::Enrolled(enrolment) => {
-                let said = self.enrolments.entry(*key).or_default().entry(enrolment.clone()).or_default();
-                let is_new = said.get(chain).is_none_or(|first| seq < first);
+                let is_new = !self.knows(statement);
                 if is_new {
-                    said.insert(*chain, *seq);
+                    *entry(entry(self.enrolments.entry(*key).or_default(), enrolment), chain) = *seq;
                 }
                 is_new
             }
@@ -327,8 +346,9 @@ impl Authority {
         let Statement { key, claim, chain, seq } = statement;
         match claim {
             Claim::Enrolled(enrolment) => {
-                let said = self.enrolments.get(key).and_then(|said| said.get(enrolment));
-                said.and_then(|sources| sources.get(chain)).is_some_and(|first| first <= seq)
+                let said = self.enrolments.get(key).into_iter().flatten();
+                let mut sources = said.filter(|(what, _)| what == enrolment).flat_map(|(_, sources)| sources);
+                sources.any(|(source, first)| source == chain && first <= seq)
             }
             Claim::Revoked(said) => {
                 self.revocations.get(key).is_some_and(|known| known.knows((*chain, *seq), said))
@@ -343,12 +363,10 @@ impl Authority {
         match claim {
             Claim::Enrolled(enrolment) => {
                 let Some(said) = self.enrolments.get_mut(key) else { return };
-                if let Some(sources) = said.get_mut(enrolment) {
-                    sources.remove(chain);
-                    if sources.is_empty() {
-                        said.remove(enrolment);
-                    }
-                }
+                said.retain_mut(|(what, sources)| {
+                    sources.retain(|(source, _)| what != enrolment || source != chain);
+                    !sources.is_empty()
+                });
                 if said.is_empty() {
                     self.enrolments.remove(key);
                 }
@@ -376,7 +394,7 @@ impl Authority {
                 continue;
             }
             let issued = self.enrolments.iter().filter(|(_, said)| {
-                said.values().flat_map(BTreeMap::keys).any(|chain| chain.author == issuer)
+                said.iter().flat_map(|(_, sources)| sources).any(|(chain, _)| chain.author == issuer)
             });
             open.extend(issued.map(|(author, _)| *author));
             // Keys that the fleet's authority revoked depend on its statements too.
@@ -514,6 +532,16 @@ fn put_value(event: &Event, wanted: &str) -> Option<Value> {
 
 fn enrolled_key(event: &Event) -> Option<Author> {
     put_value(event, "/spec/key")?.as_str()?.parse().ok()
+}
+
+/// Returns the value of a key in a sorted list. A new key gets the default value.
+fn entry<'l, K: Ord + Clone, V: Default>(list: &'l mut Vec<(K, V)>, key: &K) -> &'l mut V {
+    let place = list.binary_search_by(|(known, _)| known.cmp(key)).unwrap_or_else(|place| {
+        list.reserve_exact(1);
+        list.insert(place, (key.clone(), V::default()));
+        place
+    });
+    &mut list[place].1
 }
 
 #[cfg(test)]

@@ -46,8 +46,8 @@ pub const RUN_BYTES_MAX: usize = 4_000;
 pub const TAIL_BYTES_KEPT: usize = 512 * 1024;
 /// Events of the tail above which each commit settles a part.
 pub const TAIL_EVENTS_KEPT: u64 = 1_024;
-/// Addition to both limits for each scope in the tail. Settling one event costs as much as settling several.
-const TAIL_KEPT_PER_SCOPE: Size = Size { events: 8, bytes: 4 << 10 };
+/// Both limits for each scope or changed document, if that is more. A record costs as much for one event as for several.
+const TAIL_KEPT_PER_RECORD: Size = Size { events: 8, bytes: 4 << 10 };
 /// Upper bound of both limits for any number of scopes, because opening a replica reads the whole tail.
 const TAIL_KEPT_MAX: Size = Size { events: 16_384, bytes: 8 << 20 };
 /// Most bytes of a scope's tail that one batch settles, unless a single entry is larger.
@@ -261,12 +261,15 @@ impl Log {
     }
 
     /// Returns whether the tail has exceeded its limits and needs settling.
-    pub(crate) fn is_tail_long(&self) -> bool {
-        let scopes = self.tail.len();
-        let more = TAIL_KEPT_PER_SCOPE;
+    ///
+    /// `documents` counts those whose records settling would write. Many of them take memory, and raise no limit.
+    pub(crate) fn is_tail_long(&self, documents: usize) -> bool {
+        let more = TAIL_KEPT_PER_RECORD;
         let most = TAIL_KEPT_MAX;
-        let events = TAIL_EVENTS_KEPT.max(more.events * scopes as u64).min(most.events);
-        let bytes = TAIL_BYTES_KEPT.max(more.bytes * scopes).min(most.bytes);
+        let is_few = more.events * documents as u64 <= most.events;
+        let records = self.tail.len().max(if is_few { documents } else { 0 });
+        let events = TAIL_EVENTS_KEPT.max(more.events * records as u64).min(most.events);
+        let bytes = TAIL_BYTES_KEPT.max(more.bytes * records).min(most.bytes);
         self.tail_size.reaches(Size { events, bytes })
     }
 

@@ -60,8 +60,7 @@ pub enum FlattenError {
 /// If a register and deeper paths coexist, the resource shows the deeper ones. The caller must add
 /// `resourceVersion`, because it belongs to the replica that answers.
 pub fn resource(document: &Document, state: &DocumentState) -> Value {
-    let value = |text: &str| serde_json::from_str(text).unwrap_or(Value::Null);
-    let mut root = nested(state.registers().map(|(path, values)| (path, value(&values[0].value))));
+    let mut root = nested(state.registers().map(winner));
     root.insert("apiVersion".into(), API_VERSION.into());
     root.insert("kind".into(), document.kind().name().into());
     let metadata = map_at(&mut root, "metadata".into());
@@ -78,6 +77,22 @@ pub fn resource(document: &Document, state: &DocumentState) -> Value {
     Value::Object(root)
 }
 
+/// Builds only the fields of a resource whose pointers begin with one of `prefixes`, which must ascend.
+pub fn part(state: &DocumentState, prefixes: &[&str]) -> Value {
+    Value::Object(nested(prefixes.iter().flat_map(|prefix| state.registers_from(prefix)).map(winner)))
+}
+
+/// Parses the value that a register shows.
+fn winner<'a>((path, values): (&'a str, &[Stamped])) -> (&'a str, Value) {
+    let text = &*values[0].value;
+    // Most values are texts without escapes, which need no parser.
+    let is_plain = |text: &&str| text.bytes().all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
+    match text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).filter(is_plain) {
+        Some(plain) => (path, plain.into()),
+        None => (path, serde_json::from_str(text).unwrap_or(Value::Null)),
+    }
+}
+
 /// Nests values by their pointers, which must ascend.
 ///
 /// If a pointer coexists with deeper ones, the result shows the deeper ones. It omits a value of the whole
@@ -85,27 +100,33 @@ pub fn resource(document: &Document, state: &DocumentState) -> Value {
 pub fn nested<'a>(registers: impl IntoIterator<Item = (&'a str, Value)>) -> Map<String, Value> {
     // Pointers below one map are adjacent, so each map opens once. `open` holds the maps around the last
     // value, each with its key in the map before it.
-    let mut open: Vec<(&str, Map<String, Value>)> = vec![];
-    let mut root = Map::new();
+    let mut open: Vec<(&str, Entries)> = vec![];
+    let mut root = Entries::new();
+    let mut last_above = "";
     for (pointer, value) in registers {
-        let Some((above, key)) = pointer.rsplit_once('/') else { continue };
-        let mut above = above.split('/').skip(1).peekable();
-        let shared = open.iter().take_while(|(key, _)| above.next_if_eq(key).is_some()).count();
-        close(&mut root, &mut open, shared);
-        open.extend(above.map(|key| (key, Map::new())));
-        let map = open.last_mut().map_or(&mut root, |(_, map)| map);
-        map.insert(unescape(key).into_owned(), value);
+        let Some(slash) = pointer.bytes().rposition(|byte| byte == b'/') else { continue };
+        let (above, key) = (&pointer[..slash], &pointer[slash + 1..]);
+        if above != std::mem::replace(&mut last_above, above) {
+            let mut above = above.split('/').skip(1).peekable();
+            let shared = open.iter().take_while(|(key, _)| above.next_if_eq(key).is_some()).count();
+            close(&mut root, &mut open, shared);
+            open.extend(above.map(|key| (key, Entries::new())));
+        }
+        open.last_mut().map_or(&mut root, |(_, map)| map).push((unescape(key).into_owned(), value));
     }
     close(&mut root, &mut open, 0);
-    root
+    root.into_iter().collect()
 }
 
-/// Closes all open maps except the first `leave`, and inserts each into its parent.
-fn close(root: &mut Map<String, Value>, open: &mut Vec<(&str, Map<String, Value>)>, leave: usize) {
+/// The entries of a map that is not complete yet. Of two with one key, the later one counts.
+type Entries = Vec<(String, Value)>;
+
+/// Closes all open maps except the first `leave`, and adds each to its parent.
+fn close(root: &mut Entries, open: &mut Vec<(&str, Entries)>, leave: usize) {
     while open.len() > leave {
-        let Some((key, map)) = open.pop() else { return };
+        let Some((key, entries)) = open.pop() else { return };
         let around = open.last_mut().map_or(&mut *root, |(_, map)| map);
-        around.insert(unescape(key).into_owned(), map.into());
+        around.push((unescape(key).into_owned(), Value::Object(entries.into_iter().collect())));
     }
 }
 

@@ -111,7 +111,11 @@ fn write_object<'a>(
     depth: usize,
 ) -> Result<(), CanonicalError> {
     let mut entries: Vec<(&String, &Value)> = entries.collect();
-    entries.sort_by(|(a, _), (b, _)| a.encode_utf16().cmp(b.encode_utf16()));
+    if entries.iter().all(|(key, _)| key.is_ascii()) {
+        entries.sort_by_key(|(key, _)| *key);
+    } else {
+        entries.sort_by(|(a, _), (b, _)| a.encode_utf16().cmp(b.encode_utf16()));
+    }
     out.push(b'{');
     for (index, (key, value)) in entries.into_iter().enumerate() {
         if index > 0 {
@@ -152,7 +156,11 @@ fn magnitude(number: &Number) -> Option<u64> {
 fn write_string(out: &mut Vec<u8>, text: &str) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     out.push(b'"');
-    for &byte in text.as_bytes() {
+    let plain =
+        text.bytes().position(|byte| byte < b' ' || byte == b'"' || byte == b'\\').unwrap_or(text.len());
+    let (plain, rest) = text.as_bytes().split_at(plain);
+    out.extend_from_slice(plain);
+    for &byte in rest {
         match byte {
             b'"' => out.extend_from_slice(b"\\\""),
             b'\\' => out.extend_from_slice(b"\\\\"),

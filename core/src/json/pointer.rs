@@ -13,7 +13,11 @@ pub fn escape(key: &str) -> Cow<'_, str> {
 
 /// Restores the key from its escaped form in a pointer.
 pub fn unescape(part: &str) -> Cow<'_, str> {
-    if part.contains('~') { part.replace("~1", "/").replace("~0", "~").into() } else { part.into() }
+    if part.bytes().any(|byte| byte == b'~') {
+        part.replace("~1", "/").replace("~0", "~").into()
+    } else {
+        part.into()
+    }
 }
 
 /// Returns whether every `~` begins a valid escape.

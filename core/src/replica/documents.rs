@@ -107,7 +107,7 @@ impl Documents {
     ///
     /// It settles at least [`SETTLE_SIZE`], and twice what it committed. So the tail shrinks.
     pub(super) fn settle_after(&mut self, committed: Size) -> Result<(), StoreError> {
-        if self.held.log.is_tail_long() {
+        if self.held.log.is_tail_long(self.held.catalog.dirty_documents()) {
             let _step = tracing::trace_span!("log").entered();
             let events = SETTLE_SIZE.events.max(committed.events.saturating_mul(2));
             let bytes = SETTLE_SIZE.bytes.max(committed.bytes.saturating_mul(2));

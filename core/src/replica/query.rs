@@ -63,6 +63,11 @@ impl Replica {
         self.documents.get(document)
     }
 
+    /// The [`View::version`] of a document, without reading it. `None` if it does not exist or is deleted.
+    pub fn version(&self, document: &Document) -> Option<u64> {
+        self.held().catalog.entry(document).filter(|entry| !entry.deleted).map(|entry| entry.version)
+    }
+
     /// Visits the views of several documents, in their order. Costs one read each, and one log for
     /// every 256 outdated ones of a scope.
     pub fn get_each(

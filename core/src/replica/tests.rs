@@ -13,6 +13,7 @@ mod patches;
 mod proofs;
 mod properties;
 mod revocation_heads;
+mod settling;
 
 use crate::replica::held::catalog::document_in;
 use serde_json::{Value, json};
@@ -506,8 +507,8 @@ fn no_commit_settles_much_more_than_it_writes_and_the_tail_stays_short() {
     let mut keys_most = 0;
     let mut tail_most = 0;
     for round in 0..9_000u32 {
-        // Every commit changes another of many documents, in one of 701 scopes.
-        let name = format!("d{}", round % 700);
+        // Every commit changes another of 700 documents, in one of 351 scopes.
+        let name = format!("d{}", round % 350);
         match round % 3 {
             0 => put(&mut c, Kind::App, "acme", &name, json!({"spec": {"description": round.to_string()}})),
             _ => put(

@@ -243,10 +243,10 @@ impl Catalog {
         state: Arc<DocumentState>,
         position: u64,
     ) -> Change {
-        let (change, is_new) = self.list(document, &state, position);
+        let (change, recorded) = self.list(document, &state, position);
         self.views.forget(document);
         self.states.insert(document.clone(), state);
-        self.dirty.note(document, position, is_new);
+        self.dirty.note(document, position, recorded);
         change
     }
 
@@ -262,9 +262,8 @@ impl Catalog {
         change
     }
 
-    /// The replica lists a document as `state` has it. Returns the change, and true if the document is new in
-    /// the list.
-    fn list(&mut self, document: &Document, state: &DocumentState, position: u64) -> (Change, bool) {
+    /// The replica lists a document as `state` has it. Returns the change, and the version that it listed before.
+    fn list(&mut self, document: &Document, state: &DocumentState, position: u64) -> (Change, Option<u64>) {
         let mut entry = DocumentEntry::of(state, position);
         self.labels.share(&mut entry.labels);
         let deleted = entry.deleted;
@@ -273,12 +272,12 @@ impl Catalog {
         let before = self.scopes.entry(document.scope()).or_default().documents.insert(key, entry);
         let listed = before.as_ref().filter(|before| !before.deleted).map(|before| &*before.labels);
         self.labels.change(document, listed, (!deleted).then_some(&*labels));
-        let is_new = before.is_none();
+        let version = before.as_ref().map(|before| before.version);
         let created = before.as_ref().is_none_or(|before| before.deleted) && !deleted;
         // The index counts who shares the labels.
         drop(labels);
         before.into_iter().for_each(|before| self.labels.unshare(before.labels));
-        (Change { position, document: document.clone(), deleted, created }, is_new)
+        (Change { position, document: document.clone(), deleted, created }, version)
     }
 
     /// The state of a document, if it is in memory.
@@ -335,6 +334,11 @@ impl Catalog {
         if self.states.len() > CACHED_DOCUMENTS_MAX + self.dirty.len() {
             self.drop_written_states();
         }
+    }
+
+    /// The states of so many documents are newer than their records.
+    pub(in crate::replica) fn dirty_documents(&self) -> usize {
+        self.dirty.len()
     }
 
     /// The state of a document is newer than its record.

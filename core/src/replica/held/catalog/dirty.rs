@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::name::{Document, Kind, Scope};
 use crate::replica::held::catalog::document_in;
 
-/// Since which position, and whether there is no record at all yet.
+/// The first change that a document's record lacks.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::replica) struct Since {
     pub(in crate::replica) position: u64,
-    pub(in crate::replica) is_new: bool,
+    /// The position that the record has executed; `None` if there is no record yet.
+    pub(in crate::replica) recorded: Option<u64>,
 }
 
 /// Those of one scope, by kind and name.
@@ -26,12 +27,12 @@ pub(in crate::replica) struct Dirty {
 
 impl Dirty {
     /// A document changed at a position. One that waits already goes on waiting since its first change.
-    pub(in crate::replica) fn note(&mut self, document: &Document, position: u64, is_new: bool) {
+    pub(in crate::replica) fn note(&mut self, document: &Document, position: u64, recorded: Option<u64>) {
         let key = (document.kind(), document.name().to_owned());
         let count = &mut self.count;
         self.scopes.entry(document.scope()).or_default().entry(key).or_insert_with(|| {
             *count += 1;
-            Since { position, is_new }
+            Since { position, recorded }
         });
     }
 

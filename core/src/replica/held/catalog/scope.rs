@@ -172,8 +172,9 @@ impl ScopeState {
         if let Some(dirty) = dirty {
             documents.retain_mut(|(kind, name, entry)| match dirty.get(&(*kind, name.clone())) {
                 Some(since) => {
-                    entry.version = entry.version.min(since.position.saturating_sub(1));
-                    !since.is_new
+                    // A later version would make the record look stale, and each such record costs a read of the log.
+                    entry.version = since.recorded.unwrap_or(0).min(since.position.saturating_sub(1));
+                    since.recorded.is_some()
                 }
                 None => true,
             });
