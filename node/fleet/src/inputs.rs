@@ -30,6 +30,7 @@ use serde_json::Value;
 use crate::override_expiry::lifetime_end;
 use crate::site_reports::TAKEN_UP;
 use object::Object;
+use one_site::ForOthers;
 
 pub use as_of::{Forgotten, PastDocuments};
 pub use one_site::Relevant;
@@ -43,7 +44,7 @@ pub use read_model::{ReadModel, SitesFacts, site_of};
 pub use selectors::Reaches;
 pub(crate) use versions::versions_in;
 
-/// The objects of one namespace that decide the desired configuration of its sites.
+/// The objects of one namespace that decide the desired configuration of its sites. Each list is sorted by name.
 #[derive(Debug, Clone)]
 pub struct NamespaceInputs {
     namespace: String,
@@ -100,12 +101,14 @@ impl NamespaceInputs {
         relevant: &mut Relevant,
     ) -> Result<Self, StoreError> {
         let namespace = site.document.namespace();
-        let nothing = Self::nothing(namespace);
-        let bare = nothing.bare(site);
+        let bare = site.bare();
         // Every object may matter to a site whose labels or spec are invalid.
         let subject = Subject::of(&bare);
         let matters = |reach: Reach<'_>| subject.as_ref().is_none_or(|subject| reach.includes(subject));
-        let documents = relevant.to_read(replica, site);
+        let others = ForOthers::than(&bare, replica);
+        let (passed, documents): (Vec<_>, Vec<_>) =
+            relevant.to_read(replica, site).into_iter().partition(|document| others.contains(document));
+        passed.iter().for_each(|document| relevant.pins.forget(document));
         let collected = Self::read(replica, namespace, documents, &mut relevant.pins, matters)?;
         relevant.note(replica, site, &collected);
         Ok(collected)
@@ -187,15 +190,11 @@ impl NamespaceInputs {
     /// Replaces the object of this name, adds it, or removes it.
     fn put(&mut self, document: &Document, object: Option<Object>) {
         let Some(objects) = self.objects_mut(document) else { return };
-        let known = objects.iter().position(|known| *known.name == *document.name());
-        match (known, object) {
-            (Some(at), Some(object)) => objects[at] = object,
-            (Some(at), None) => drop(objects.remove(at)),
-            (None, Some(object)) => {
-                let at = objects.partition_point(|known| known.name < object.name);
-                objects.insert(at, object);
-            }
-            (None, None) => {}
+        match (place_of(objects, document), object) {
+            (Ok(at), Some(object)) => objects[at] = object,
+            (Ok(at), None) => drop(objects.remove(at)),
+            (Err(at), Some(object)) => objects.insert(at, object),
+            (Err(_), None) => {}
         }
     }
 
@@ -245,7 +244,7 @@ impl NamespaceInputs {
             },
             _ => return None,
         };
-        objects.iter().find(|object| *object.name == *document.name())
+        objects.get(place_of(objects, document).ok()?)
     }
 
     /// Returns the inputs for resolving one site.
@@ -266,14 +265,7 @@ impl NamespaceInputs {
     /// Returns the inputs of a site without any object. They suffice to tell which objects may matter to the
     /// site.
     pub fn bare<'a>(&'a self, site: &'a SiteFacts) -> Inputs<'a> {
-        Inputs {
-            site: site.input(),
-            profiles: Vec::new(),
-            overrides: Vec::new(),
-            apps: Vec::new(),
-            releases: Vec::new(),
-            claims: site.claims.clone(),
-        }
+        site.bare()
     }
 
     /// Prepares the objects for resolving many sites, and reads each selector only once.
@@ -434,6 +426,17 @@ impl SiteFacts {
         moves.admitting(slot, &self.subject(), &self.taken_up)
     }
 
+    fn bare(&self) -> Inputs<'_> {
+        Inputs {
+            site: self.input(),
+            profiles: Vec::new(),
+            overrides: Vec::new(),
+            apps: Vec::new(),
+            releases: Vec::new(),
+            claims: self.claims.clone(),
+        }
+    }
+
     fn input(&self) -> SiteInput<'_> {
         let Self { document, labels, resource, .. } = self;
         SiteInput { namespace: document.namespace(), name: document.name(), labels, spec: &resource["spec"] }
@@ -461,6 +464,12 @@ impl SiteFacts {
 /// Returns whether a document has the name under which a rollout archives a revision.
 pub fn is_archive_name(document: &Document) -> bool {
     archive::origin(document).is_some()
+}
+
+/// Returns the place of a document among objects, or the place at which it would stand.
+fn place_of(objects: &[Object], document: &Document) -> Result<usize, usize> {
+    debug_assert!(objects.is_sorted_by_key(|object| &object.name));
+    objects.binary_search_by(|object| (*object.name).cmp(document.name()))
 }
 
 /// Returns the profiles and overrides of a namespace, by kind and name.

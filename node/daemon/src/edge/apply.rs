@@ -303,7 +303,7 @@ impl Run {
             // After a revocation, the site's status may still hold reports of a revoked node.
             let mut is_report_old = news.authority_changed;
             // At the first round, or after too many changes, everything may have changed.
-            let mut matters = is_due || news.documents.is_none();
+            let mut matters = news.documents.is_none();
             for document in news.documents.into_iter().flatten() {
                 matters |= can_matter(&place, document) || (has_content && document.kind() == Kind::Machine);
                 // A concurrent write may have replaced this node's report.
@@ -313,6 +313,7 @@ impl Run {
             checkpoints.keep_due(held);
             reported.take_if(|said| is_report_old && !matches!(status::news(held, &place, said), Ok(None)));
             let begun = Instant::now();
+            let matters = is_due || (matters && !relevant.passes_over(held));
             let looked = matters.then(|| (look(held, &place, &mut relevant, has_cluster), begun.elapsed()));
             (follower, checkpoints, relevant, reported, looked)
         };

@@ -1,12 +1,14 @@
 //! The objects that may matter to one site, remembered between two surveys.
 //!
 //! Most profiles of a namespace select other sites. A site's node remembers the names of those that select
-//! its site. So after a change it reads only changed and relevant objects.
+//! its site. So after a change it reads only changed and relevant objects. Of the others it reads only the selector.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use driftless_core::document::view;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::Replica;
+use driftless_core::resolve::{Inputs, Reach, Subject};
 
 use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
 use crate::follower::Follower;
@@ -17,17 +19,9 @@ pub struct Relevant {
     /// Pinned revisions that were found.
     pub(super) pins: Pins,
     follower: Follower,
-    basis: Option<Basis>,
+    /// The site at the last survey.
+    site: Option<SiteFacts>,
     documents: BTreeSet<Document>,
-}
-
-/// Facts, apart from the objects, that decide whether an object selects a site.
-#[derive(Debug, PartialEq)]
-struct Basis {
-    site: Document,
-    /// Position of the last event of the `Site`, which holds the labels and the region.
-    version: u64,
-    claims: BTreeMap<String, String>,
 }
 
 impl Relevant {
@@ -36,12 +30,31 @@ impl Relevant {
         self.documents.iter()
     }
 
+    /// Passes over the changes since the last survey, if they are all of profiles for other sites.
+    ///
+    /// Returns whether it did. Another survey would then find what the last one found.
+    pub fn passes_over(&mut self, replica: &Replica) -> bool {
+        let Some(site) = &self.site else { return false };
+        let mut follower = self.follower;
+        let news = follower.look(replica);
+        let Some(changed) = news.documents.filter(|_| !news.authority_changed) else { return false };
+        let bare = site.bare();
+        let others = ForOthers::than(&bare, replica);
+        let is_passed = |document: &Document| !self.documents.contains(document) && others.contains(document);
+        let passes = changed.collect::<BTreeSet<_>>().into_iter().all(is_passed);
+        if passes {
+            self.follower = follower;
+        }
+        passes
+    }
+
     /// Returns the documents to read to find the relevant ones, by kind and name.
     pub(super) fn to_read(&self, replica: &Replica, site: &SiteFacts) -> BTreeSet<Document> {
         let namespace = site.document.namespace();
         let mut follower = self.follower;
         let news = follower.look(replica);
-        let is_known = !news.authority_changed && self.basis.as_ref() == Some(&Basis::of(site));
+        let is_known =
+            !news.authority_changed && self.site.as_ref().is_some_and(|known| is_selected_alike(known, site));
         let mut documents: BTreeSet<Document> = match news.documents.filter(|_| is_known) {
             None => deciding(replica, namespace).collect(),
             Some(changed) => {
@@ -78,14 +91,37 @@ impl Relevant {
             Document::new(kind, site.document.namespace(), &object.name).ok()
         };
         self.follower = Follower::now(replica);
-        self.basis = Some(Basis::of(site));
+        self.site = Some(site.clone());
         self.documents = objects.filter_map(document).collect();
     }
 }
 
-impl Basis {
-    fn of(site: &SiteFacts) -> Self {
-        Self { site: site.document.clone(), version: site.stamp[0], claims: site.claims.clone() }
+/// Returns whether each object selects both states of a site or none. The `Site` holds labels and region.
+fn is_selected_alike(one: &SiteFacts, other: &SiteFacts) -> bool {
+    (&one.document, one.stamp[0], &one.claims) == (&other.document, other.stamp[0], &other.claims)
+}
+
+/// The profiles that are plainly for other sites than one.
+pub(super) struct ForOthers<'a> {
+    replica: &'a Replica,
+    /// `None` while selectors alone do not tell: the site is invalid, or documents wait to be executed again.
+    site: Option<Subject<'a>>,
+}
+
+impl<'a> ForOthers<'a> {
+    pub(super) fn than(site: &'a Inputs<'a>, replica: &'a Replica) -> Self {
+        Self { replica, site: Subject::of(site).filter(|_| replica.outdated() == 0) }
+    }
+
+    /// Reads only the fields that say which sites a profile is for. A profile with several revisions is not plain.
+    pub(super) fn contains(&self, document: &Document) -> bool {
+        let is_profile = document.kind() == Kind::Profile && archive::origin(document).is_none();
+        let Some(site) = self.site.as_ref().filter(|_| is_profile) else { return false };
+        // The caller reads all other documents, and so meets an error again.
+        let Ok(Some(state)) = self.replica.state(document) else { return false };
+        let part = view::part(&state, &["/spec/lifecycle", "/spec/revision", "/spec/selector", "/status"]);
+        let has_revisions = part.get("status").is_some() || part["spec"].get("revision").is_some();
+        state.is_live() && !has_revisions && !Reach::of_profile(&part["spec"]).includes(site)
     }
 }
 
@@ -93,7 +129,8 @@ impl Basis {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use driftless_core::replica::{ChangeRequest, Write};
-    use driftless_core::resolve::resolve;
+    use driftless_core::resolve::{resolve, revision, short};
+    use driftless_core::testing::random::{Random, seeds};
     use serde_json::json;
 
     use super::super::tests::{NOW_MS, fleet, profile, put, replicas};
@@ -142,6 +179,49 @@ mod tests {
             let all = NamespaceInputs::collect(&replica, "acme", &mut Pins::default()).unwrap();
             assert_eq!(resolve(&collected.inputs(&site)), resolve(&all.inputs(&site)), "{kind} {changed}");
         }
+    }
+
+    #[test]
+    fn a_site_passes_over_only_what_leaves_its_resolution_alone() {
+        let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
+        let mut passed = 0;
+        for seed in seeds(8) {
+            let (mut random, mut replica, mut relevant) = (Random::new(seed), fleet(), Relevant::default());
+            let (mut last, mut revisions) = (None, vec![]);
+            for step in 0..100 {
+                let class = json!({"class": random.pick(&["store", "tower", "plant"])});
+                let mut spec =
+                    json!({"priority": 1, "selector": {"matchLabels": class}, "values": {"step": step}});
+                let name = format!("p{}", random.below(3));
+                match random.below(8) {
+                    0 => spec["lifecycle"] = json!("Draft"),
+                    // An earlier revision may select the site, though the present one does not.
+                    1 => {
+                        spec["revision"] = json!(
+                            revisions
+                                .iter()
+                                .find(|(of, _)| *of == name)
+                                .map_or("", |(_, pin): &(_, String)| pin)
+                        )
+                    }
+                    _ => revisions.push((name.clone(), short(&revision(&spec)).to_owned())),
+                }
+                match random.below(10) {
+                    0 => put(&mut replica, Kind::Site, "store-17", json!({"metadata": {"labels": class}})),
+                    _ => put(&mut replica, Kind::Profile, &name, json!({"spec": spec})),
+                }
+                let facts = SiteFacts::collect(&replica, &site).unwrap().unwrap();
+                if relevant.passes_over(&replica) {
+                    passed += 1;
+                } else {
+                    let collected = NamespaceInputs::collect_for(&replica, &facts, &mut relevant).unwrap();
+                    last = Some(resolve(&collected.inputs(&facts)));
+                }
+                let all = NamespaceInputs::collect(&replica, "acme", &mut Pins::default()).unwrap();
+                assert_eq!(last, Some(resolve(&all.inputs(&facts))), "seed {seed}, step {step}");
+            }
+        }
+        assert!(passed > 100, "{passed} changes were passed over");
     }
 
     #[test]
