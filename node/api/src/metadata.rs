@@ -41,22 +41,32 @@ pub(crate) fn shown(stored: &Value) -> Value {
 
 /// Adds `metadata.managedFields` to a resource, if any field has a manager.
 pub(crate) fn show_managers(resource: &mut Value, owners: &Ownership) {
-    if *owners != Ownership::default() {
+    if !owners.is_empty() {
         resource["metadata"]["managedFields"] = owners.to_json();
     }
 }
 
 /// Converts a stored resource as [`shown`] does, and returns the managers of its fields beside it.
 pub(crate) fn shown_apart(stored: &Value) -> (Value, Ownership) {
+    let (metadata, owners) = shown_alone(stored);
     let mut resource = stored.clone();
-    let managers = take_shown(&mut resource).unwrap_or_default();
-    let owners = Ownership::from_texts(managers.values().map(String::as_str), &resource);
+    if let Some(stored) = resource.get_mut("metadata") {
+        *stored = metadata;
+    }
     (resource, owners)
 }
 
+/// Returns only the metadata of [`shown_apart`], and the managers.
+pub(crate) fn shown_alone(stored: &Value) -> (Value, Ownership) {
+    let mut metadata = stored["metadata"].clone();
+    let managers = take_shown(&mut metadata).unwrap_or_default();
+    let owners = Ownership::from_texts(managers.values().map(String::as_str), stored, &metadata);
+    (metadata, owners)
+}
+
 /// Turns the annotations that clients do not see into metadata. Returns those of the managers.
-fn take_shown(resource: &mut Value) -> Option<BTreeMap<String, String>> {
-    let metadata = resource.get_mut("metadata")?.as_object_mut()?;
+fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
+    let metadata = metadata.as_object_mut()?;
     let annotations = metadata.get_mut("annotations")?.as_object_mut()?;
     if !annotations.keys().any(|key| is_reserved(key)) {
         return None;

@@ -16,6 +16,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::GROUP_VERSION;
@@ -152,25 +153,12 @@ impl Ownership {
 
     /// Returns `metadata.managedFields`.
     pub(crate) fn to_json(&self) -> Value {
-        let mut owners: Vec<(&Manager, &Owned)> = self.0.iter().collect();
-        owners.sort_by_key(|(manager, owned)| (manager.operation, &owned.time, &manager.name));
-        let entry = |(manager, owned): (&Manager, &Owned)| {
-            let mut entry = json!({
-                "manager": manager.name,
-                "operation": manager.operation.name(),
-                "apiVersion": GROUP_VERSION,
-                "fieldsType": "FieldsV1",
-            });
-            entry["fieldsV1"] = owned.fields.to_json();
-            if let Some(time) = &owned.time {
-                entry["time"] = json!(time);
-            }
-            if !manager.subresource.is_empty() {
-                entry["subresource"] = json!(manager.subresource);
-            }
-            entry
-        };
-        owners.into_iter().map(entry).collect()
+        json!(self)
+    }
+
+    /// Returns whether no field has a manager.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Gives a manager the fields that its write changed. `before` is `None` for a new resource.
@@ -181,14 +169,17 @@ impl Ownership {
             return;
         }
         let manager = Manager::new(Operation::Update, manager);
-        let last = self.0.get(&manager).cloned();
         let Comparison { removed, changed } = compare(before, Some(after), Shape::Resource);
-        self.take(&removed.union(&changed));
+        let touched = removed.union(&changed);
         let changed = changed.difference(unowned());
+        // The time moves only with the set of fields.
+        let same = self.0.get(&manager).filter(|own| own.fields.intersection(&touched) == changed);
+        let time = same.map_or_else(|| Some(now.to_owned()), |own| own.time.clone());
+        self.take(&touched);
         if !changed.is_empty() {
             let mut fields = self.0.remove(&manager).map(|owned| owned.fields).unwrap_or_default();
             fields.add(&changed);
-            self.0.insert(manager, Owned::since(last, fields, now));
+            self.0.insert(manager, Owned { fields, time });
             self.join_oldest();
         }
     }
@@ -302,6 +293,38 @@ impl Ownership {
             }
         }
     }
+}
+
+/// Writes `metadata.managedFields`.
+impl Serialize for Ownership {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut owners: Vec<(&Manager, &Owned)> = self.0.iter().collect();
+        owners.sort_by_key(|(manager, owned)| (manager.operation, &owned.time, &manager.name));
+        serializer.collect_seq(owners.into_iter().map(|(manager, owned)| Entry {
+            manager: &manager.name,
+            operation: manager.operation.name(),
+            api_version: GROUP_VERSION,
+            time: owned.time.as_deref(),
+            fields_type: "FieldsV1",
+            fields_v1: &owned.fields,
+            subresource: &manager.subresource,
+        }))
+    }
+}
+
+/// One entry of `metadata.managedFields`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry<'a> {
+    manager: &'a str,
+    operation: &'a str,
+    api_version: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<&'a str>,
+    fields_type: &'a str,
+    fields_v1: &'a FieldSet,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    subresource: &'a str,
 }
 
 impl Manager {

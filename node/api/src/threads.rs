@@ -8,6 +8,8 @@ use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::thread::{available_parallelism, scope};
 
+use futures_util::FutureExt as _;
+
 use crate::http::status_error::StatusError;
 
 /// Maximum number of threads for one task.
@@ -59,6 +61,18 @@ pub(crate) async fn blocking<T: Send + 'static>(
     let work: Box<dyn FnOnce() + Send> = Box::new(move || result.fill(work()));
     tokio::task::spawn_blocking(work).await.map_err(StatusError::internal)?;
     slot.take().ok_or_else(|| StatusError::internal("a thread dropped its work"))
+}
+
+/// Runs work to its end, even if the caller's client hangs up. Work that has to wait goes on as a task of its own.
+pub(crate) async fn to_the_end<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, StatusError> {
+    let mut work = Box::pin(work);
+    // A new task would often wake another thread.
+    match work.as_mut().now_or_never() {
+        Some(result) => Ok(result),
+        None => tokio::spawn(work).await.map_err(StatusError::internal),
+    }
 }
 
 /// The place for a result that another thread finds.

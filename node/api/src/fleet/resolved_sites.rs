@@ -40,7 +40,9 @@ pub(crate) struct Sites(Mutex<BTreeMap<String, Arc<Turn<Known>>>>);
 #[derive(Default)]
 struct Known {
     follower: Follower,
-    /// Objects of the namespace; `None` before the first resolution.
+    /// Log position up to which the sites show all changes; `None` before the first resolution.
+    position: Option<u64>,
+    /// Objects of the namespace; `None` before the first resolution, and at an edge.
     desired: Option<Arc<NamespaceInputs>>,
     sites: EverySite,
     /// The sites that each profile applies to, or makes fail.
@@ -52,33 +54,40 @@ struct Known {
 /// Returns every site of a namespace with its desired configuration. Costs only the changes since the last
 /// call.
 pub(crate) async fn every_site(api: &Api, namespace: &str) -> Result<EverySite, StatusError> {
-    read_known(api, namespace, |known| Arc::clone(&known.sites)).await
+    let durable = *api.backend().positions().borrow();
+    read_known(api, namespace, durable, |known| Arc::clone(&known.sites)).await
 }
 
-/// Returns the sites that any of these profiles applies to, or makes fail.
+/// Returns the sites that any of these profiles applies to, or makes fail, as of a log position or a later one.
 pub(crate) async fn sites_of(
     api: &Api,
     namespace: &str,
+    position: u64,
     profiles: &[String],
 ) -> Result<Vec<Arc<Resolved>>, StatusError> {
     let read = |known: &Known| {
         let sites: BTreeSet<&Document> = known.reached_by(profiles.iter().map(String::as_str)).collect();
         sites.into_iter().filter_map(|site| known.sites.get(site).cloned()).collect()
     };
-    read_known(api, namespace, read).await
+    read_known(api, namespace, position, read).await
 }
 
-/// Brings the sites of a namespace up to date, and reads them.
-async fn read_known<T>(api: &Api, namespace: &str, read: impl FnOnce(&Known) -> T) -> Result<T, StatusError> {
+/// Brings the sites of a namespace up to a log position, and reads them.
+async fn read_known<T>(
+    api: &Api,
+    namespace: &str,
+    position: u64,
+    read: impl FnOnce(&Known) -> T,
+) -> Result<T, StatusError> {
     let turn = api.0.sites.every.of(namespace);
     let mut known = turn.lock().await;
-    known.catch_up(api, namespace).await?;
-    let found = read(&known);
-    if api.local().site.is_some() {
-        // An edge has one site and little memory, so it keeps nothing.
-        *known = Known::default();
+    if known.position < Some(position) {
+        match api.local().site {
+            None => known.catch_up(api, namespace).await?,
+            Some(_) => known.catch_up_at_edge(api, namespace).await?,
+        }
     }
-    Ok(found)
+    Ok(read(&known))
 }
 
 impl Sites {
@@ -92,6 +101,21 @@ impl Sites {
 }
 
 impl Known {
+    /// An edge has one site and little memory. So it keeps no objects, and starts over after each change that matters.
+    async fn catch_up_at_edge(&mut self, api: &Api, namespace: &str) -> Result<(), StatusError> {
+        if self.position.take().is_some() && api.local().namespace == namespace {
+            let own = api.clone();
+            self.position =
+                api.read_briefly(move |held| own.passes_over_changes(held).then(|| held.position())).await?;
+        }
+        if self.position.is_none() {
+            *self = Self::default();
+            self.catch_up(api, namespace).await?;
+            self.desired = None;
+        }
+        Ok(())
+    }
+
     async fn catch_up(&mut self, api: &Api, namespace: &str) -> Result<(), StatusError> {
         let own = api.clone();
         let of = namespace.to_owned();
@@ -119,7 +143,7 @@ impl Known {
             _ => blocking(move || update.run(own.threads())).await?,
         };
         news.into_iter().for_each(|(site, resolved)| self.set(site, resolved));
-        self.follower = follower;
+        (self.follower, self.position) = (follower, Some(follower.position()));
         self.desired = Some(desired);
         Ok(())
     }

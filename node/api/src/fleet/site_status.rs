@@ -76,6 +76,11 @@ impl Api {
         NamespaceInputs::collect_for(held, &facts, &mut relevant).map(Arc::new)
     }
 
+    /// Returns whether an edge's site resolves as at the last call of [`Api::inputs_of_sites`].
+    pub(crate) fn passes_over_changes(&self, held: &Held) -> bool {
+        self.0.sites.relevant.lock().unwrap_or_else(PoisonError::into_inner).passes_over(held)
+    }
+
     /// Returns the inputs with some resources changed or removed.
     pub(crate) fn inputs_with(
         &self,

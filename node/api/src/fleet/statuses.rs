@@ -50,8 +50,13 @@ pub(crate) fn can_move(changed: Kind, computed: Kind) -> bool {
 }
 
 impl Statuses {
-    /// Computes the statuses of documents that are new or have changed.
-    pub(crate) async fn of(&mut self, api: &Api, views: &[View]) -> Result<Found, StatusError> {
+    /// Computes the statuses of documents that are new or have changed, as of a log position or a later one.
+    pub(crate) async fn of(
+        &mut self,
+        api: &Api,
+        views: &[View],
+        position: u64,
+    ) -> Result<Found, StatusError> {
         let mut by_namespace: BTreeMap<(Kind, &str), Vec<View>> = BTreeMap::new();
         for view in views.iter().filter(|view| is_computed(view.document.kind())) {
             let place = (view.document.kind(), view.document.namespace());
@@ -72,7 +77,7 @@ impl Statuses {
                 _ => {
                     let published = |view: &View| (view.document.clone(), Published::of(&view.resource));
                     let mut changed: BTreeMap<Document, Published> = views.iter().map(published).collect();
-                    found.extend(of_profiles(api, namespace, &mut changed).await?);
+                    found.extend(of_profiles(api, namespace, position, &mut changed).await?);
                     self.profiles.entry(namespace.to_owned()).or_default().extend(changed);
                 }
             }
@@ -125,9 +130,10 @@ impl Statuses {
         }
         // An edge knows the presence of its own site only, which does not change.
         let counts = looks && api.local().site.is_none();
+        let durable = *api.backend().positions().borrow();
         for (namespace, profiles) in &mut self.profiles {
             if counts || moved.contains(namespace) {
-                found.extend(of_profiles(api, namespace, profiles).await?);
+                found.extend(of_profiles(api, namespace, durable, profiles).await?);
             }
         }
         Ok(found)
@@ -138,12 +144,13 @@ impl Statuses {
         &mut self,
         api: &Api,
         profile: &Document,
+        position: u64,
     ) -> Result<Option<Found>, StatusError> {
         let published =
             self.profiles.get_mut(profile.namespace()).and_then(|profiles| profiles.get_mut(profile));
         let Some(published) = published else { return Ok(Some(Vec::new())) };
         let names = vec![profile.name().to_owned()];
-        let sites = sites_of(api, profile.namespace(), &names).await?;
+        let sites = sites_of(api, profile.namespace(), position, &names).await?;
         if sites.len() > FEW_SITES {
             return Ok(None);
         }
@@ -177,13 +184,14 @@ impl Site {
 async fn of_profiles(
     api: &Api,
     namespace: &str,
+    position: u64,
     profiles: &mut BTreeMap<Document, Published>,
 ) -> Result<Found, StatusError> {
     if profiles.is_empty() {
         return Ok(Vec::new());
     }
     let names: Vec<String> = profiles.keys().map(|document| document.name().to_owned()).collect();
-    let sites = sites_of(api, namespace, &names).await?;
+    let sites = sites_of(api, namespace, position, &names).await?;
     let own = api.clone();
     let is_short = sites.len() <= FEW_SITES;
     let count = move || reaches(&own, &sites, names);

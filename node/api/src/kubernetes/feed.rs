@@ -5,7 +5,7 @@
 //! version that a client has seen.
 //!
 //! A feed starts when a client first asks for its kind. It has no task of its own: readers bring it up to date, and
-//! share the work. [`changes`] holds the rules, and [`source`] reads the replica.
+//! share the work. A read of one object updates only that one. [`changes`] holds the rules, and [`source`] reads the replica.
 
 pub(crate) mod changes;
 pub(crate) mod object;
@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use driftless_core::name::Document;
 use driftless_core::replica::View;
+use driftless_fleet::held::Held;
 use serde_json::Value;
 use tokio::sync::{Mutex as Turn, watch as signal};
 use tokio::time::Instant;
@@ -31,6 +32,7 @@ use super::resource_version::Versions;
 use crate::Api;
 use crate::fleet::statuses::{Statuses, is_computed};
 use crate::http::status_error::StatusError;
+use crate::threads::to_the_end;
 
 /// The feeds of a node, and the versions that they give.
 pub(crate) struct Feeds {
@@ -72,8 +74,6 @@ pub(crate) enum Need {
     Statuses,
     /// The same, and the present presence of one site.
     Site(Document),
-    /// What [`Need::Statuses`] gives, of one profile.
-    Profile(Document),
 }
 
 impl Feeds {
@@ -136,8 +136,8 @@ impl Api {
 pub(crate) struct AfterWrite {
     /// The resource as JSON.
     pub(crate) text: String,
-    /// Its computed status; null for kinds without one.
-    pub(crate) status: Value,
+    /// Its computed status as JSON; `None` for kinds without one.
+    pub(crate) status: Option<Arc<str>>,
 }
 
 /// Returns a resource after a write of this node, as clients see it now.
@@ -153,8 +153,7 @@ pub(crate) async fn after_write(api: &Api, view: &View, is_dry_run: bool) -> Res
     if let Some(object) = object.as_ref().filter(|_| !is_dry_run) {
         let mut text = String::new();
         object.write_to(&mut text, &feed.opening(), versions);
-        let status = object.state.status.as_deref().map(serde_json::from_str).transpose();
-        return Ok(AfterWrite { text, status: status.map_err(StatusError::internal)?.unwrap_or_default() });
+        return Ok(AfterWrite { text, status: object.state.status.clone() });
     }
     // A resource that the write has deleted was last seen at the newest version.
     let gone = Some(feed.changes().last()).filter(|_| !is_dry_run);
@@ -164,10 +163,14 @@ pub(crate) async fn after_write(api: &Api, view: &View, is_dry_run: bool) -> Res
         metadata.remove("resourceVersion");
         metadata.extend(version.map(|version| ("resourceVersion".to_owned(), version.into())));
     }
-    if let Some((_, status)) = Statuses::default().of(api, std::slice::from_ref(view)).await?.pop() {
+    let durable = *api.backend().positions().borrow();
+    if let Some((_, status)) = Statuses::default().of(api, std::slice::from_ref(view), durable).await?.pop() {
         resource["status"] = status;
     }
-    Ok(AfterWrite { text: resource.to_string(), status: resource["status"].take() })
+    Ok(AfterWrite {
+        text: resource.to_string(),
+        status: resource.get("status").map(|status| status.to_string().into()),
+    })
 }
 
 impl Feed {
@@ -220,9 +223,7 @@ impl Feed {
         if position >= Some(durable) && is_recent && !matches!(need, Need::Site(_)) {
             return Ok(reached.next_look);
         }
-        let feed = Arc::clone(self);
-        let api = api.clone();
-        // A client that hangs up must not stop the update halfway.
+        let (feed, api) = (Arc::clone(self), api.clone());
         let update = async move {
             let mut turn = feed.source.lock().await;
             // After a failure, the next reader compares all objects.
@@ -230,11 +231,53 @@ impl Feed {
             let reached = source.catch_up(&api, &feed, need, durable).await?;
             *turn = source;
             *feed.reached.lock().unwrap_or_else(PoisonError::into_inner) = reached;
-            let last = feed.changes().last();
-            feed.news.send_if_modified(|told| std::mem::replace(told, last) != last);
+            feed.tell_watches();
             Ok(reached.next_look)
         };
-        tokio::spawn(update.instrument(trace_span!("answer"))).await.map_err(StatusError::internal)?
+        to_the_end(update.instrument(trace_span!("answer"))).await?
+    }
+
+    /// Brings one object up to date as [`Need::Statuses`] would, and returns it. Costs that object, whatever else changed.
+    pub(crate) async fn one(
+        self: &Arc<Self>,
+        api: &Api,
+        document: &Document,
+    ) -> Result<Option<Arc<Object>>, StatusError> {
+        let name = Name::of(document);
+        let object = || self.changes().object(&name).cloned();
+        let durable = *api.backend().positions().borrow();
+        let reached = self.reached();
+        if reached.statuses >= Some(durable) && reached.next_look.is_none_or(|at| Instant::now() < at) {
+            return Ok(object());
+        }
+        let mut newer = None;
+        if reached.documents < Some(durable) {
+            let (own, shown) = (document.clone(), object().map(|object| object.state.position));
+            let read =
+                move |held: &Held| (held.version(&own) != shown).then(|| (held.get(&own), held.position()));
+            match api.read_briefly(read).await? {
+                None if shown.is_none() => return Ok(None),
+                None => {}
+                Some((Ok(Some(view)), position)) => newer = Some((view, position)),
+                // A deletion or a damaged document takes the usual way.
+                Some(_) => return self.catch_up(api, Need::Statuses).await.map(|_| object()),
+            }
+        }
+        let (feed, own, document) = (Arc::clone(self), api.clone(), document.clone());
+        let update = async move {
+            let is_done = feed.source.lock().await.catch_up_one(&own, &feed, &document, newer, durable).await;
+            feed.tell_watches();
+            is_done
+        };
+        if !to_the_end(update).await?? {
+            self.catch_up(api, Need::Statuses).await?;
+        }
+        Ok(object())
+    }
+
+    fn tell_watches(&self) {
+        let last = self.changes().last();
+        self.news.send_if_modified(|told| std::mem::replace(told, last) != last);
     }
 
     /// Returns whether the node computes statuses for these objects.

@@ -7,7 +7,6 @@ use axum::response::{IntoResponse, Response};
 use driftless_core::name::Kind;
 use serde_json::{Value, json};
 
-use super::feed::Need;
 use super::feed::object::Name;
 use super::filter::{Filter, as_it_was};
 use super::kinds::Subject;
@@ -87,12 +86,12 @@ pub(crate) async fn read(
         _ => {}
     }
     let feed = api.feed(Subject::Documents(target.served.kind));
-    let need = match document.kind() {
-        Kind::Profile => Need::Profile(document.clone()),
-        kind => lists::need(&api, Some(document.clone()).filter(|_| kind == Kind::Site)).await,
+    let object = if document.kind() == Kind::Site {
+        feed.catch_up(&api, lists::need(&api, Some(document.clone())).await).await?;
+        feed.changes().object(&Name::of(&document)).cloned()
+    } else {
+        feed.one(&api, &document).await?
     };
-    feed.catch_up(&api, need).await?;
-    let object = feed.changes().object(&Name::of(&document)).cloned();
     let Some(object) = object else {
         // The feed also lacks a damaged document, which must not count as deleted.
         api.read(move |held| held.get(&document)).await?.map_err(StatusError::internal)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 /// Key that marks a field of a set that has further fields below it.
@@ -125,14 +126,7 @@ impl FieldSet {
 
     /// Returns the set in the format `FieldsV1`.
     pub(super) fn to_json(&self) -> Value {
-        let mut fields = Map::new();
-        for (element, set) in &self.below {
-            fields.insert(element.clone(), set.to_json());
-        }
-        if self.is_member && !fields.is_empty() {
-            fields.insert(SELF.to_owned(), json!({}));
-        }
-        fields.into()
+        json!(self)
     }
 
     /// Parses the format `FieldsV1`. Returns `None` if it is anything else.
@@ -152,6 +146,16 @@ impl FieldSet {
             set.put(element.clone(), below);
         }
         Some(set)
+    }
+}
+
+/// Writes the format `FieldsV1`.
+impl Serialize for FieldSet {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let nothing = Self::default();
+        let own = (self.is_member && !self.below.is_empty()).then_some((SELF, &nothing));
+        serializer
+            .collect_map(own.into_iter().chain(self.below.iter().map(|(element, set)| (&**element, set))))
     }
 }
 

@@ -8,7 +8,7 @@ use std::cell::OnceCell;
 use serde_json::{Value, json};
 
 use super::field_set::FieldSet;
-use super::structure::{Shape, every_field, fields_of};
+use super::structure::{Shape, every_field, field, fields_below};
 use super::{Manager, Operation, Owned, Ownership, unowned};
 
 /// Text for all fields of the resource.
@@ -24,7 +24,8 @@ impl Ownership {
         let [applied, updated] = [const { OnceCell::new() }; 2];
         let text = |(manager, owned): (&Manager, &Owned)| {
             let all = if manager.operation == Operation::Apply { &applied } else { &updated };
-            let all: &FieldSet = all.get_or_init(|| all_fields(resource, manager.operation));
+            let all: &FieldSet =
+                all.get_or_init(|| all_fields(resource, &resource["metadata"], manager.operation));
             let is_rest = || match self.0.len() {
                 1 => owned.fields == *all,
                 _ => owned.fields == all.difference(&self.fields_of_others(manager)),
@@ -43,13 +44,19 @@ impl Ownership {
     }
 
     /// Parses the texts of all managers. It leaves out what a newer version may have written.
-    pub(crate) fn from_texts<'a>(texts: impl Iterator<Item = &'a str>, resource: &Value) -> Self {
+    ///
+    /// `metadata` stands for that of the resource, in the form that clients see.
+    pub(crate) fn from_texts<'a>(
+        texts: impl Iterator<Item = &'a str>,
+        resource: &Value,
+        metadata: &Value,
+    ) -> Self {
         let mut owners = Self::default();
         let mut rest = None;
         for text in texts {
             let Some((manager, time, fields)) = parsed(text) else { continue };
             let fields = match fields.as_str() {
-                Some(ALL) => all_fields(resource, manager.operation),
+                Some(ALL) => all_fields(resource, metadata, manager.operation),
                 Some(REST) => {
                     rest = Some((manager, time));
                     continue;
@@ -59,7 +66,7 @@ impl Ownership {
             owners.0.insert(manager, Owned { fields, time });
         }
         if let Some((manager, time)) = rest {
-            let mut fields = all_fields(resource, manager.operation);
+            let mut fields = all_fields(resource, metadata, manager.operation);
             fields.remove(&owners.fields_of_others(&manager));
             owners.0.insert(manager, Owned { fields, time });
         }
@@ -85,14 +92,22 @@ fn parsed(text: &str) -> Option<(Manager, Option<String>, Value)> {
 }
 
 /// Returns the fields that a manager owns if it wrote the whole resource.
-fn all_fields(resource: &Value, operation: Operation) -> FieldSet {
-    let mut fields = match operation {
-        Operation::Apply => fields_of(resource, Shape::Resource),
-        Operation::Update => every_field(resource, Shape::Resource),
-    };
+fn all_fields(resource: &Value, metadata: &Value, operation: Operation) -> FieldSet {
     // Hubs write the status of these kinds for rollouts.
-    if matches!(resource["kind"].as_str(), Some("Profile" | "App" | "Rollout")) {
-        fields.put("f:status".to_owned(), FieldSet::default());
+    let is_of_hubs = matches!(resource["kind"].as_str(), Some("Profile" | "App" | "Rollout"));
+    let mut fields = FieldSet::default();
+    for (key, value) in resource.as_object().into_iter().flatten() {
+        let value = match key.as_str() {
+            "status" if is_of_hubs => continue,
+            "metadata" => metadata,
+            _ => value,
+        };
+        let element = field(key);
+        let below = match operation {
+            Operation::Apply => fields_below(&element, value, Shape::Resource),
+            Operation::Update => every_field(value, Shape::Resource.below(&element).0),
+        };
+        fields.put(element, below);
     }
     fields.remove(unowned());
     fields

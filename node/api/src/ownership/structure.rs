@@ -33,7 +33,7 @@ pub(super) enum Shape {
 
 impl Shape {
     /// Returns the shape below an element, and whether the schema names the element.
-    fn below(self, element: &str) -> (Self, bool) {
+    pub(super) fn below(self, element: &str) -> (Self, bool) {
         match (self, element) {
             (Self::Resource, "f:metadata") => (Self::Metadata, true),
             (Self::Metadata, "f:finalizers") => (Self::Texts, true),
@@ -97,22 +97,22 @@ impl Comparison {
 
 /// Returns the fields that a manager owns after it created a value: the value, and all its parts.
 pub(super) fn every_field(value: &Value, shape: Shape) -> FieldSet {
-    let mut below = BTreeMap::new();
-    let mut take = |element: String, part| {
+    let branch = |element: String, part| {
         let fields = every_field(part, shape.below(&element).0);
-        below.insert(element, fields);
+        (element, fields)
     };
-    match value {
-        _ if !is_container(value, shape) => {}
-        Value::Object(map) => map.iter().for_each(|(key, part)| take(field(key), part)),
-        _ => items(value).for_each(|item| take(element(item, shape), item)),
-    }
-    FieldSet::with_root(below)
+    FieldSet::with_root(match value {
+        _ if !is_container(value, shape) => BTreeMap::new(),
+        Value::Object(map) => map.iter().map(|(key, part)| branch(field(key), part)).collect(),
+        _ => items(value).map(|item| branch(element(item, shape), item)).collect(),
+    })
 }
 
 /// Returns the path element of a map's key.
-fn field(key: &str) -> String {
-    ["f:", key].concat()
+pub(super) fn field(key: &str) -> String {
+    let mut element = String::with_capacity(2 + key.len());
+    element.push_str("f:");
+    element + key
 }
 
 /// Returns the fields that a manager owns after it applied a value.
@@ -122,13 +122,18 @@ fn field(key: &str) -> String {
 pub(super) fn fields_of(value: &Value, shape: Shape) -> FieldSet {
     let mut fields = FieldSet::default();
     for (element, value) in parts(value, shape) {
-        let (below, is_named) = shape.below(&element);
-        let mut fields_below = fields_of(value, below);
-        let is_empty_map = value.as_object().is_some_and(Map::is_empty);
-        let is_member = !is_named || is_empty_map || !is_container(value, below);
-        fields_below.add(&FieldSet::at_root(is_member));
-        fields.put(element, fields_below);
+        let below = fields_below(&element, value, shape);
+        fields.put(element, below);
     }
+    fields
+}
+
+/// Returns what [`fields_of`] has at and below one element of a place.
+pub(super) fn fields_below(element: &str, value: &Value, shape: Shape) -> FieldSet {
+    let (below, is_named) = shape.below(element);
+    let mut fields = fields_of(value, below);
+    let is_empty_map = value.as_object().is_some_and(Map::is_empty);
+    fields.add(&FieldSet::at_root(!is_named || is_empty_map || !is_container(value, below)));
     fields
 }
 

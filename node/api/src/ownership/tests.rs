@@ -251,7 +251,7 @@ proptest! {
             prop_assert_eq!(flat(&live), model.values.clone());
             // What is stored and what clients see hold the same.
             let texts = owners.to_texts(&live);
-            let stored = Ownership::from_texts(texts.iter().map(|(_, text)| text.as_str()), &live);
+            let stored = Ownership::from_texts(texts.iter().map(|(_, text)| text.as_str()), &live, &live["metadata"]);
             prop_assert_eq!(&stored, &owners);
             prop_assert_eq!(Ownership::from_json(&owners.to_json()), Some(owners.clone()));
         }

@@ -1,7 +1,10 @@
 //! Tests of watches, line by line.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use driftless_core::replica::{ChangeRequest, Write};
+use driftless_core::testing::random::{Random, seeds};
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 
@@ -17,8 +20,12 @@ struct Watching {
 
 impl Watching {
     async fn on(rig: &Rig, query: &str) -> Self {
+        Self::of(rig, SITES, query).await
+    }
+
+    async fn of(rig: &Rig, path: &str, query: &str) -> Self {
         let response =
-            rig.send(Request::get(format!("{SITES}?watch=true&{query}")).body(Body::empty()).unwrap()).await;
+            rig.send(Request::get(format!("{path}?watch=true&{query}")).body(Body::empty()).unwrap()).await;
         assert_eq!(response.status(), StatusCode::OK);
         Self { body: response.into_body(), rest: String::new() }
     }
@@ -211,4 +218,78 @@ async fn a_profile_that_changes_shows_in_the_sites_that_it_matches() {
         (json!("MODIFIED"), json!("store-1"))
     );
     assert_eq!(seen["object"]["status"]["profiles"], json!(["store-base"]));
+}
+
+/// Writes a profile as a peer would, so that no feed hears of it.
+async fn arrives(rig: &Rig, name: &str, value: u64) {
+    let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"a": value}});
+    holds(rig, Kind::Profile, name, json!({"spec": spec})).await;
+}
+
+#[tokio::test]
+async fn reads_of_single_objects_show_the_present_and_a_watch_misses_nothing_beside_them() {
+    for seed in seeds(20) {
+        let (mut random, rig) = (Random::new(seed), Rig::hub());
+        let mut written = BTreeMap::new();
+        let (mut listed, mut version) = (BTreeMap::new(), None);
+        let entry = |object: &Value| {
+            (object["metadata"]["name"].as_str().unwrap().to_owned(), object["spec"]["values"]["a"].as_u64())
+        };
+        for step in 0..60 {
+            let name = format!("p{}", random.below(5));
+            match random.below(5) {
+                0 | 1 => {
+                    arrives(&rig, &name, step).await;
+                    written.insert(name, Some(step));
+                }
+                2 if written.remove(&name).is_some() => {
+                    let document = Document::new(Kind::Profile, "acme", &name).unwrap();
+                    let deletion = Write::new(document, ChangeRequest::Delete, "mia", NOON_MS);
+                    rig.api.write(move |held| held.write(deletion).unwrap()).await.unwrap();
+                }
+                _ => {
+                    let found = rig.get(&format!("{PROFILES}/{name}")).await.json();
+                    let value = written.get(&name).copied().flatten();
+                    assert_eq!(found["spec"]["values"]["a"].as_u64(), value, "seed {seed}, step {step}");
+                }
+            }
+            if step == seed % 30 {
+                let list = rig.get(PROFILES).await.json();
+                listed = list["items"].as_array().unwrap().iter().map(entry).collect();
+                assert_eq!(listed, written, "seed {seed}");
+                version = list["metadata"]["resourceVersion"].as_str().map(str::to_owned);
+            }
+        }
+        arrives(&rig, "last", 0).await;
+        let mut watching =
+            Watching::of(&rig, PROFILES, &format!("resourceVersion={}", version.unwrap())).await;
+        while !listed.contains_key("last") {
+            let event = watching.next().await.unwrap();
+            let (name, value) = entry(&event["object"]);
+            let was_there =
+                if event["type"] == "DELETED" { listed.remove(&name) } else { listed.insert(name, value) };
+            assert_eq!(was_there.is_none(), event["type"] == "ADDED", "seed {seed}");
+        }
+        listed.remove("last");
+        assert_eq!(listed, written, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_read_at_an_edge_renders_none_of_the_other_apps_that_changed() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let allocations = |changes: u64| {
+        let rig = Rig::of(Bench::edge("acme", "store-17"));
+        let path = "/apis/driftless.dev/v1/namespaces/acme/apps/app-0";
+        runtime.block_on(async {
+            for number in 0..changes {
+                holds(&rig, Kind::App, &format!("app-{number}"), json!({"spec": {}})).await;
+            }
+        });
+        let read = || assert_eq!(runtime.block_on(rig.get(path)).status, StatusCode::OK);
+        allocation_counter::measure(read).count_total
+    };
+    let (few, many) = (allocations(30), allocations(300));
+    // The feed only notes their names, several in one allocation.
+    assert!(many <= few + (300 - 30) / 5, "{few} allocations after 30 changes, {many} after 300");
 }

@@ -7,6 +7,7 @@ use driftless_core::resolve::unprotected;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::pin;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Api;
@@ -44,19 +45,34 @@ pub(crate) fn of_sites(changed: &[Changed<'_>]) -> Vec<String> {
 pub(crate) fn of_resource(
     document: &Document,
     resource: &Value,
-    status: &Value,
+    status: Option<&str>,
     of_sites: &[String],
 ) -> Vec<String> {
-    let status = if status.is_null() { &resource["status"] } else { status };
-    let conditions = status["conditions"].as_array().into_iter().flatten();
+    // A site may write any status, and one of another form has no conditions to warn of.
+    let status = status.map_or_else(|| Status::deserialize(&resource["status"]), serde_json::from_str);
+    let conditions = status.unwrap_or_default().conditions.into_iter();
     let is_told = |kind: &str| kind == "Failed" && !of_sites.is_empty();
-    let bad = conditions.filter(|condition| condition["status"] == "True").filter_map(|condition| {
-        let kind = condition["type"].as_str().filter(|kind| BAD.contains(kind) && !is_told(kind))?;
-        Some(format!("{kind}: {}", condition["message"].as_str().unwrap_or_default()))
+    let bad = conditions.filter_map(|Condition { r#type: kind, status, message }| {
+        (status == "True" && BAD.contains(&&*kind) && !is_told(&kind)).then(|| format!("{kind}: {message}"))
     });
     let idle = of_profile(document, resource);
     let name = format!("{}/{}", Served::by_kind(document.kind()).singular, document.name());
     of_sites.iter().cloned().chain(bad).chain(idle).map(|said| format!("{name}: {said}")).collect()
+}
+
+/// The part of a status that warnings read.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    conditions: Vec<Condition>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    status: String,
+    message: String,
 }
 
 /// Returns warnings about parts of a profile that have no effect.

@@ -133,7 +133,7 @@ impl Changes {
     }
 
     fn note(&mut self, number: u64, position: u64, before: Option<Arc<Object>>, after: Option<Arc<Object>>) {
-        let change = Change { number, position, before, after };
+        let change = Change { number, position: position.max(self.began_at), before, after };
         self.earlier_bytes += change.earlier_bytes();
         self.last = number;
         self.kept.push_back(change);

@@ -6,7 +6,16 @@
 use std::sync::Arc;
 
 use driftless_core::name::Document;
+use driftless_core::replica::View;
+use serde::Serialize;
 use serde_json::{Value, json};
+
+use crate::kubernetes::filter::self_link;
+use crate::metadata;
+use crate::ownership::Ownership;
+
+/// Room for the text of most resources.
+const TEXT_BYTES: usize = 4 << 10;
 
 /// Namespace and name, which are unique among the objects of a feed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,8 +57,19 @@ pub(crate) struct Written {
 
 impl Written {
     /// Encodes a resource. It drops the version, and a status that the node computes.
-    pub(crate) fn new(mut resource: Value, is_status_computed: bool) -> Self {
-        let mut metadata = resource["metadata"].take();
+    pub(crate) fn new(resource: &Value, is_status_computed: bool) -> Self {
+        Self::with(resource["metadata"].clone(), &Ownership::default(), resource, is_status_computed)
+    }
+
+    /// Encodes a document as clients see it.
+    pub(crate) fn of(view: &View, is_status_computed: bool) -> Self {
+        let (mut metadata, owners) = metadata::shown_alone(&view.resource);
+        metadata["selfLink"] = self_link(view).into();
+        Self::with(metadata, &owners, &view.resource, is_status_computed)
+    }
+
+    /// Encodes a resource with other metadata.
+    fn with(mut metadata: Value, owners: &Ownership, resource: &Value, is_status_computed: bool) -> Self {
         let selectable = json!({"metadata": {
             "name": metadata["name"],
             "namespace": metadata["namespace"],
@@ -59,7 +79,15 @@ impl Written {
         if let Some(fields) = metadata.as_object_mut() {
             fields.remove("resourceVersion");
         }
-        let mut text = text_of(&metadata).split_off(1);
+        let mut text = Vec::with_capacity(TEXT_BYTES);
+        if !owners.is_empty() {
+            text.extend_from_slice(br#""managedFields":"#);
+            write(&mut text, owners);
+            text.push(b',');
+        }
+        let brace = text.len();
+        write(&mut text, &metadata);
+        text.remove(brace);
         for (key, value) in resource.as_object().into_iter().flatten() {
             let is_elsewhere = match key.as_str() {
                 "apiVersion" | "kind" | "metadata" => true,
@@ -67,10 +95,13 @@ impl Written {
                 _ => false,
             };
             if !is_elsewhere {
-                text.extend([",", &text_of(&key.as_str().into()), ":", &text_of(value)]);
+                text.push(b',');
+                write(&mut text, key);
+                text.push(b':');
+                write(&mut text, value);
             }
         }
-        Self { selectable, uid, text: text.into() }
+        Self { selectable, uid, text: std::str::from_utf8(&text).expect("JSON is UTF-8").into() }
     }
 }
 
@@ -102,6 +133,10 @@ impl State {
     }
 }
 
+fn write(text: &mut Vec<u8>, value: &impl Serialize) {
+    serde_json::to_writer(text, value).expect("a value is JSON, and memory takes it");
+}
+
 /// Returns a value as JSON, in half the time of `to_string`.
 pub(super) fn text_of(value: &Value) -> String {
     serde_json::to_string(value).expect("a value is JSON")
@@ -131,7 +166,7 @@ mod tests {
         for (is_computed, shown) in [(true, json!({"phase": "Fresh"})), (false, json!({"old": true}))] {
             let state = State {
                 position: 1,
-                written: Arc::new(Written::new(resource("7", json!({"old": true})), is_computed)),
+                written: Arc::new(Written::new(&resource("7", json!({"old": true})), is_computed)),
                 status: is_computed.then(|| shown.to_string().into()),
             };
             let mut text = String::new();

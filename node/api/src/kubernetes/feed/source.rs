@@ -18,7 +18,6 @@ use crate::Api;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::fleet::statuses::{Found, Statuses, can_move, is_computed};
 use crate::http::status_error::StatusError;
-use crate::kubernetes::filter::as_it_was;
 use crate::kubernetes::kinds::Subject;
 
 /// Minimum time between two updates of computed statuses that only watches cause.
@@ -55,26 +54,19 @@ impl Source {
     pub(super) async fn catch_up(
         &mut self,
         api: &Api,
-        feed: &Feed,
+        feed: &Arc<Feed>,
         need: Need,
         durable: u64,
     ) -> Result<Reached, StatusError> {
         if !self.has_begun || self.follower.position() < durable {
-            self.take_documents(api, feed).await?;
+            self.take_documents(api, feed, durable).await?;
             self.has_begun = true;
         }
         let documents = Some(self.follower.position());
         if !feed.has_statuses() {
             return Ok(Reached { documents, statuses: documents, next_look: None });
         }
-        let is_answered = match &need {
-            Need::Written => true,
-            Need::Profile(profile) => {
-                let found = self.statuses.of_small(api, profile).await?;
-                found.map(|found| self.show_statuses(api, feed, found)).is_some()
-            }
-            Need::Documents | Need::Statuses | Need::Site(_) => false,
-        };
+        let is_answered = need == Need::Written;
         let now = Instant::now();
         let looks = now >= *self.next_look.get_or_insert(now) && !is_answered;
         if looks || (need != Need::Documents && !is_answered && !self.moved.is_empty()) {
@@ -93,24 +85,48 @@ impl Source {
         Ok(Reached { documents, statuses, next_look: self.next_look })
     }
 
-    /// Takes all changes of documents. Each turn of the replica's owner reads a few hundred.
-    async fn take_documents(&mut self, api: &Api, feed: &Feed) -> Result<(), StatusError> {
+    /// Shows one object as of a durable position, ahead of other changes. Returns false if its status needs them all.
+    ///
+    /// `newer` is a view that the feed lacked, with the log position of its read.
+    pub(super) async fn catch_up_one(
+        &mut self,
+        api: &Api,
+        feed: &Feed,
+        document: &Document,
+        newer: Option<(View, u64)>,
+        durable: u64,
+    ) -> Result<bool, StatusError> {
+        // Another reader may have gone further meanwhile.
+        let is_news = |(view, read_at): &(View, u64)| {
+            self.follower.position() < *read_at && !shows(feed, document, view.version)
+        };
+        if let Some((view, _)) = newer.filter(is_news) {
+            self.show(api, feed, vec![(document.clone(), Some(view))], durable).await?;
+        } else if feed.has_statuses() {
+            let Some(found) = self.statuses.of_small(api, document, durable).await? else { return Ok(false) };
+            self.show_statuses(api, feed, found);
+        }
+        Ok(true)
+    }
+
+    /// Takes the changes of documents up to a durable position. Each turn of the replica's owner reads a few hundred.
+    async fn take_documents(&mut self, api: &Api, feed: &Arc<Feed>, durable: u64) -> Result<(), StatusError> {
         loop {
-            let subject = feed.subject;
+            let shown = Arc::clone(feed);
             let own = api.local().namespace.clone();
             let mut follower = self.follower;
             let read = api.read_briefly(move |held| {
                 let changes = follower.changes(held, DOCUMENTS_PER_READ).ok();
                 let is_last = changes.as_ref().is_none_or(|changes| changes.len() < DOCUMENTS_PER_READ);
-                let moved = moved(subject, changes.as_deref().unwrap_or_default());
-                Ok::<_, StoreError>((news(held, subject, changes, own)?, moved, follower, is_last))
+                let moved = moved(shown.subject, changes.as_deref().unwrap_or_default());
+                Ok::<_, StoreError>((news(held, &shown, changes, own)?, moved, follower, is_last))
             });
             let (news, moved, follower, is_last) = read.await?.map_err(StatusError::internal)?;
             self.follower = follower;
             self.moved.extend(moved);
             match news {
                 News::Namespaces(names) => self.show_namespaces(api, feed, names),
-                News::Changed(documents) => self.show(api, feed, documents).await?,
+                News::Changed(documents) => self.show(api, feed, documents, follower.position()).await?,
                 News::Every(names) => {
                     let mut documents: BTreeMap<Document, Option<View>> = known(feed);
                     for names in names.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {
@@ -118,25 +134,26 @@ impl Source {
                         let found = api.read(move |held| readable(held, names)).await?;
                         documents.extend(found.map_err(StatusError::internal)?);
                     }
-                    self.show(api, feed, documents.into_iter().collect()).await?;
+                    self.show(api, feed, documents.into_iter().collect(), follower.position()).await?;
                 }
             }
-            if is_last {
+            if is_last || follower.position() >= durable {
                 return Ok(());
             }
         }
     }
 
-    /// Shows the present state of documents, with their computed statuses.
+    /// Shows the present state of documents, with their computed statuses as of a log position.
     async fn show(
         &mut self,
         api: &Api,
         feed: &Feed,
         mut documents: Vec<(Document, Option<View>)>,
+        position: u64,
     ) -> Result<(), StatusError> {
         let present: Vec<View> = documents.iter().filter_map(|(_, view)| view.clone()).collect();
         let mut statuses: BTreeMap<Document, Value> =
-            self.statuses.of(api, &present).await?.into_iter().collect();
+            self.statuses.of(api, &present, position).await?.into_iter().collect();
         // Numbers follow the order of writes.
         documents.sort_by_key(|(_, view)| view.as_ref().map(|view| view.version));
         let mut states = Vec::with_capacity(documents.len());
@@ -146,7 +163,7 @@ impl Source {
             }
             let state = view.map(|view| State {
                 position: view.version,
-                written: Arc::new(Written::new(as_it_was(api, &view), is_computed(document.kind()))),
+                written: Arc::new(Written::of(&view, is_computed(document.kind()))),
                 status: statuses.remove(&document).map(|status| text_of(&status).into()),
             });
             states.push((Name::of(&document), state));
@@ -161,7 +178,7 @@ impl Source {
         for name in names {
             let state = State {
                 position: self.follower.position(),
-                written: Arc::new(Written::new(namespace(&name), false)),
+                written: Arc::new(Written::new(&namespace(&name), false)),
                 status: None,
             };
             states.insert(Name::new("", &name), Some(state));
@@ -211,12 +228,12 @@ fn moved(subject: Subject, changes: &[Change]) -> BTreeSet<String> {
 /// Reads what changed, or all names if the replica has dropped changes.
 fn news(
     held: &Held,
-    subject: Subject,
+    feed: &Feed,
     changes: Option<Vec<Change>>,
     own_namespace: String,
 ) -> Result<News, StoreError> {
     let names = |kind| held.names(kind, None, &BTreeMap::new());
-    let kind = match subject {
+    let kind = match feed.subject {
         Subject::Documents(kind) => kind,
         Subject::Namespaces => {
             let matters = |change: &Change| change.created || change.deleted;
@@ -229,9 +246,16 @@ fn news(
         }
     };
     let Some(changes) = changes else { return Ok(News::Every(names(kind))) };
-    let changed = changes.into_iter().map(|change| change.document);
-    let changed: BTreeSet<Document> = changed.filter(|document| document.kind() == kind).collect();
+    let is_news =
+        |change: &Change| change.document.kind() == kind && !shows(feed, &change.document, change.position);
+    let changed: BTreeSet<Document> =
+        changes.into_iter().filter(is_news).map(|change| change.document).collect();
     readable(held, changed).map(News::Changed)
+}
+
+/// Returns whether a feed has a document's change. It reads present states, so it is often ahead of its follower.
+fn shows(feed: &Feed, document: &Document, position: u64) -> bool {
+    feed.changes().object(&Name::of(document)).is_some_and(|object| object.state.position >= position)
 }
 
 /// Reads documents, and leaves out those that are damaged beyond their history. The feed keeps their last state.

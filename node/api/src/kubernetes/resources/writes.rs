@@ -215,7 +215,7 @@ pub(crate) async fn delete(change: Change) -> Answer {
             "uid": outcome.view.resource["metadata"]["uid"],
         },
     }));
-    let said = warnings::of_resource(&document, &Value::Null, &Value::Null, &outcome.warnings);
+    let said = warnings::of_resource(&document, &Value::Null, None, &outcome.warnings);
     Ok(warnings::with(deleted.into_response(), &said))
 }
 
@@ -276,7 +276,7 @@ async fn finish(api: &Api, request: WriteRequest, query: &WriteQuery, told: Vec<
 async fn answer(api: &Api, outcome: WriteOutcome, is_dry_run: bool, told: Vec<String>) -> Answer {
     let WriteOutcome { view, created, warnings, .. } = outcome;
     let after = after_write(api, &view, is_dry_run).instrument(trace_span!("answer")).await?;
-    let mut said = warnings::of_resource(&view.document, &view.resource, &after.status, &warnings);
+    let mut said = warnings::of_resource(&view.document, &view.resource, after.status.as_deref(), &warnings);
     said.extend(told);
     let code = if created { StatusCode::CREATED } else { StatusCode::OK };
     let answer = (code, [(header::CONTENT_TYPE, JSON)], after.text).into_response();

@@ -23,7 +23,7 @@ impl Known {
         let metadata = json!({"uid": self.uid, "labels": {"tier": self.tier}});
         State {
             position: self.position,
-            written: Arc::new(Written::new(json!({"metadata": metadata, "spec": self.content}), true)),
+            written: Arc::new(Written::new(&json!({"metadata": metadata, "spec": self.content}), true)),
             status: Some(self.status.to_string().into()),
         }
     }
@@ -206,7 +206,7 @@ fn large_objects_push_out_old_changes_earlier() {
     let mut changes = Changes::new(&numbers, 0);
     let large = "x".repeat(EARLIER_BYTES_MAX / 10);
     for round in 0..100 {
-        let written = Written::new(json!({"metadata": {"uid": 1}, "spec": [round, large]}), true);
+        let written = Written::new(&json!({"metadata": {"uid": 1}, "spec": [round, large]}), true);
         let state = State { position: round, written: Arc::new(written), status: None };
         changes.set(&numbers, round, name(1), Some(state));
     }
