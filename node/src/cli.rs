@@ -58,7 +58,7 @@ pub fn main() -> ExitCode {
     if let Err(error) = heap {
         tracing::warn!(%error, "this edge uses more memory than it needs, because it cannot restart itself");
     }
-    let runtime = match runtime(matches!(cli.command, Command::Hub(_) | Command::Edge(_))) {
+    let runtime = match runtime(Some(&cli.command)) {
         Ok(runtime) => runtime,
         Err(source) => return report(Failure::io("start", "the program's threads", source)),
     };
@@ -76,7 +76,7 @@ pub fn main() -> ExitCode {
 /// Answers a completion script. Its words are an unfinished command, which the usual parser would refuse.
 fn complete() -> Result<(), Failure> {
     let words = std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()).collect();
-    let runtime = runtime(false).map_err(|source| Failure::io("start", "the program's threads", source))?;
+    let runtime = runtime(None).map_err(|source| Failure::io("start", "the program's threads", source))?;
     let outcome = runtime.block_on(Box::pin(live::run(command(), words)));
     // A pending look-up of a host's name must not block the shell.
     runtime.shutdown_background();
@@ -117,12 +117,16 @@ fn exit_code_of_misuse() -> u8 {
     if compares { commands::TROUBLE } else { 1 }
 }
 
-fn runtime(is_node: bool) -> std::io::Result<tokio::runtime::Runtime> {
-    if is_node {
-        tokio::runtime::Builder::new_multi_thread().enable_all().build()
-    } else {
-        tokio::runtime::Builder::new_current_thread().enable_all().build()
+fn runtime(command: Option<&Command>) -> std::io::Result<tokio::runtime::Runtime> {
+    let mut threads = match command {
+        Some(Command::Hub(_) | Command::Edge(_)) => tokio::runtime::Builder::new_multi_thread(),
+        _ => tokio::runtime::Builder::new_current_thread(),
+    };
+    // An edge has little to do at once. Each change would wake further workers for nothing.
+    if matches!(command, Some(Command::Edge(_))) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        threads.worker_threads(1);
     }
+    threads.enable_all().build()
 }
 
 fn report(failure: Failure) -> ExitCode {

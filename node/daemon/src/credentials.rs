@@ -49,7 +49,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Reads the replica. The cost grows with the number of enrolled keys.
+    /// Reads the replica. Once a key was revoked, it looks at each enrolled one.
     pub(crate) fn of(replica: &Held) -> Result<Self, StoreError> {
         let authority = replica.authority();
         let mut revoked = BTreeMap::new();
@@ -70,15 +70,14 @@ impl Credentials {
         // The authority knows of a revocation even if its document is damaged. A key whose enrolment no
         // longer counts is treated like a revoked one.
         let is_nobody = |key: &Author| authority.is_revoked(key) || authority.is_disowned(key);
-        for (key, _) in authority.enrolled().filter(|(key, _)| is_nobody(key)) {
-            revoked.entry(*key).or_insert(true);
+        if authority.has_revocations() {
+            for (key, _) in authority.enrolled().filter(|(key, _)| is_nobody(key)) {
+                revoked.entry(*key).or_insert(true);
+            }
+            sites.extend(without_nodes(authority).map(|site| (site, u64::MAX)));
         }
-        sites.extend(without_nodes(authority).map(|site| (site, u64::MAX)));
         let is_hub = |key: &Author| authority.counted(key).any(|what| matches!(what, Enrolment::Hub { .. }));
-        let hubs = authority.enrolled().filter_map(|(key, what)| match what {
-            Enrolment::Hub { name } => Some((*key, name.clone())),
-            Enrolment::Site { .. } => None,
-        });
+        let hubs = authority.hubs().map(|(key, name)| (*key, name.to_owned()));
         let hubs = hubs.filter(|(key, _)| is_hub(key) && revoked.get(key) != Some(&true)).collect();
         let statuses = readable(replica, Kind::HubStatus)?;
         let ids = statuses.iter().flat_map(|view| withdrawn_in(&view.resource)).map(|(id, _)| id);

@@ -91,7 +91,7 @@ pub(crate) async fn accept(runtime: Runtime) {
         let joins_of_one = joins_of_one.clone();
         let runtime = runtime.clone();
         sessions.spawn(async move {
-            let Ok(connecting) = incoming.accept() else { return };
+            let Ok(connecting) = runtime.accept(incoming) else { return };
             let Ok(Ok(connection)) = timeout(HANDSHAKE, connecting).await else { return };
             drop((permit, share));
             match alpn(&connection).as_deref() {

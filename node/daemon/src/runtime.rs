@@ -20,6 +20,7 @@ use super::links::presence::Presences;
 use super::links::revocation_notice::Notices;
 use super::links::traffic::Traffic;
 use super::owner::Node;
+use crate::links::endpoint::Accepting;
 
 /// Watch on an edge's active configuration; `None` until there is one.
 pub type Active = watch::Receiver<Option<Arc<Value>>>;
@@ -37,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) identity: RwLock<Arc<NodeIdentity>>,
     pub(crate) reader: Reader<Node>,
     pub(crate) endpoint: quinn::Endpoint,
+    pub(crate) accepting: RwLock<Accepting>,
     pub(crate) local: Local,
     /// Addresses by which others reach this node's QUIC socket.
     pub(crate) advertised: Vec<String>,
@@ -147,6 +149,20 @@ impl Runtime {
 
     pub(crate) fn endpoint(&self) -> &quinn::Endpoint {
         &self.shared.endpoint
+    }
+
+    /// Begins the handshake of a connection.
+    pub(crate) fn accept(
+        &self,
+        incoming: quinn::Incoming,
+    ) -> Result<quinn::Connecting, quinn::ConnectionError> {
+        let accepting = self.shared.accepting.read().unwrap_or_else(PoisonError::into_inner);
+        accepting.accept(incoming, self.endpoint().open_connections())
+    }
+
+    pub(crate) fn accept_with(&self, accepting: Accepting) {
+        self.endpoint().set_server_config(Some(accepting.usual.clone()));
+        *self.shared.accepting.write().unwrap_or_else(PoisonError::into_inner) = accepting;
     }
 
     pub(crate) fn local(&self) -> &Local {

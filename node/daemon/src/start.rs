@@ -432,7 +432,8 @@ impl Start {
             enrolled.await.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))??;
         }
         let quic = local_address(&socket, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?;
-        let endpoint = endpoint::open(&self.identity, boot, self.ping_every, socket, quic)?;
+        let accepting = endpoint::Accepting::new(&self.identity, self.ping_every)?;
+        let endpoint = endpoint::open(&self.identity, boot, &accepting, socket, quic)?;
         let listener = TcpListener::bind(api).await.map_err(|source| DaemonError::Listen {
             what: "the API",
             address: api,
@@ -457,6 +458,7 @@ impl Start {
             identity: RwLock::new(Arc::new(self.identity)),
             reader: handle.reader().await.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))?,
             endpoint,
+            accepting: RwLock::new(accepting),
             local,
             advertised: self.advertised,
             ping_every: self.ping_every,

@@ -28,8 +28,8 @@ pub const PING_EVERY: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// Bytes of a connection id that are unique, and bytes that identify its node.
-const ID_BYTES: (usize, usize) = (8, 4);
+/// Bytes of a connection id that are unique, and bytes that identify its node. Each packet carries them.
+const ID_BYTES: (usize, usize) = (6, 2);
 
 /// Returns the server side of QUIC with this system's limits, for a rustls configuration.
 pub fn server_config(tls: rustls::ServerConfig) -> Result<ServerConfig, NoInitialCipherSuite> {

@@ -48,16 +48,15 @@ fn a_patch_costs_one_write_and_one_sync_and_a_get_wakes_no_other_thread() {
     eprintln!(
         "a PATCH: {woken_by_patch} threads woken, {bytes} bytes written; a GET: {woken_by_get} threads woken"
     );
-    // Each write of sled's wakes the seven threads of its pool.
-    assert!(woken_by_patch <= 24.0 && woken_by_get <= 4.0 && bytes <= 4_000.0);
+    assert!(woken_by_patch <= 10.0 && woken_by_get <= 4.0 && bytes <= 4_000.0);
 
     let Some(calls) = system_calls(&fleet, hub, || patches(1_000)) else { return };
     eprintln!("system calls of {REQUESTS} PATCHes: {calls:?}");
     let of = |call: &str| each(calls.get(call).copied().unwrap_or_default());
     // Maintenance adds a few calls each second.
-    assert!((1.0..1.2).contains(&of("fdatasync")) && of("sync_file_range") < 1.2 && of("pwrite64") < 2.3);
+    assert!((1.0..1.2).contains(&of("fdatasync")) && of("sync_file_range") < 0.1 && of("pwrite64") < 2.3);
     assert!(of("openat") < 0.5 && of("clone3") + of("clone") < 0.2);
-    assert!(each(calls.values().sum()) <= 60.0);
+    assert!(each(calls.values().sum()) <= 30.0);
 }
 
 /// Returns how often the threads of a process have slept, and so were woken.

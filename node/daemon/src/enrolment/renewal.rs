@@ -73,7 +73,7 @@ async fn renew(runtime: &Runtime, data_dir: &Path) -> Result<(), Failure> {
     }
     identity.save(data_dir)?;
     write_admin_kubeconfig(data_dir, &identity, &api_url(runtime.api_address()))?;
-    runtime.endpoint().set_server_config(Some(endpoint::server_config(&identity, runtime.ping_every())?));
+    runtime.accept_with(endpoint::Accepting::new(&identity, runtime.ping_every())?);
     runtime.serve_api_with(https_server_config(&identity)?);
     runtime.set_identity(identity);
     Ok(())

@@ -7,6 +7,7 @@ use std::time::Duration;
 use driftless_core::ids::Boot;
 use driftless_identity::{NodeIdentity, quic_server_config};
 use driftless_sync::quic::{self, Side};
+use quinn::{Connecting, ConnectionError, Incoming};
 
 use crate::DaemonError;
 
@@ -14,15 +15,47 @@ use crate::DaemonError;
 /// It grants up to `net.core.rmem_max`.
 const RECEIVE_BYTES: usize = 4 << 20;
 
+/// Number of connections from which on further ones send each datagram by itself.
+///
+/// A connection that gives the kernel ten datagrams at once sends bulk three times as fast. It keeps 14 KB for that.
+const SEGMENTING_MAX: usize = 1_024;
+
+/// The configurations for accepting connections, with the node's current certificates.
+#[derive(Debug, Clone)]
+pub(crate) struct Accepting {
+    pub(crate) usual: quinn::ServerConfig,
+    crowded: Arc<quinn::ServerConfig>,
+}
+
+impl Accepting {
+    pub(crate) fn new(identity: &NodeIdentity, ping_every: Duration) -> Result<Self, DaemonError> {
+        let transport = || quic::transport(Side::Accepted, ping_every);
+        let mut usual = quic::server_config(quic_server_config(identity)?)?;
+        usual.transport_config(Arc::new(transport()));
+        let (mut crowded, mut unsegmented) = (usual.clone(), transport());
+        unsegmented.enable_segmentation_offload(false);
+        crowded.transport_config(Arc::new(unsegmented));
+        Ok(Self { usual, crowded: Arc::new(crowded) })
+    }
+
+    /// Begins the handshake of a connection, beside so many open ones.
+    pub(crate) fn accept(&self, incoming: Incoming, open: usize) -> Result<Connecting, ConnectionError> {
+        if open < SEGMENTING_MAX {
+            incoming.accept()
+        } else {
+            incoming.accept_with(Arc::clone(&self.crowded))
+        }
+    }
+}
+
 /// Opens the endpoint of this run of a node. It ends connections that an earlier run left behind.
 pub(crate) fn open(
     identity: &NodeIdentity,
     boot: Boot,
-    ping_every: Duration,
+    accepting: &Accepting,
     socket: UdpSocket,
     address: SocketAddr,
 ) -> Result<quinn::Endpoint, DaemonError> {
-    let config = server_config(identity, ping_every)?;
     let enlarge = || {
         quinn::udp::UdpSocketState::new((&socket).into())?
             .set_recv_buffer_size((&socket).into(), RECEIVE_BYTES)
@@ -33,16 +66,6 @@ pub(crate) fn open(
         tracing::warn!(%error, "the receive buffer stays small, so many edges at once may lose packets");
     }
     let keys = quic::endpoint_config(&identity.key.signing_key().to_bytes(), boot.0);
-    quinn::Endpoint::new(keys, Some(config), socket, Arc::new(quinn::TokioRuntime))
+    quinn::Endpoint::new(keys, Some(accepting.usual.clone()), socket, Arc::new(quinn::TokioRuntime))
         .map_err(|source| DaemonError::Listen { what: "QUIC", address, flag: "--listen", source })
-}
-
-/// Returns the configuration for accepting connections, with the node's current certificates.
-pub(crate) fn server_config(
-    identity: &NodeIdentity,
-    ping_every: Duration,
-) -> Result<quinn::ServerConfig, DaemonError> {
-    let mut config = quic::server_config(quic_server_config(identity)?)?;
-    config.transport_config(Arc::new(quic::transport(Side::Accepted, ping_every)));
-    Ok(config)
 }

@@ -19,7 +19,8 @@ pub(crate) const SESSIONS_PER_KEY_MAX: usize = 4;
 /// The sessions of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    all: BTreeMap<SessionId, Session>,
+    /// Numbers ascend, which leaves the nodes of the tree half empty. So they hold boxes.
+    all: BTreeMap<SessionId, Box<Session>>,
     /// The same by the peer's key, so that a storm of connections costs the other sessions nothing.
     by_key: BTreeMap<Author, BTreeSet<SessionId>>,
     /// Sessions that wait for a greeting. Beside live ones with hubs, only these have timers.
@@ -35,11 +36,11 @@ pub(crate) struct Sessions {
 /// Sessions by number.
 impl Sessions {
     pub(crate) fn get(&self, id: &SessionId) -> Option<&Session> {
-        self.all.get(id)
+        self.all.get(id).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<&mut Session> {
-        self.all.get_mut(&id)
+        self.all.get_mut(&id).map(Box::as_mut)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -51,15 +52,15 @@ impl Sessions {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SessionId, &Session)> {
-        self.all.iter().map(|(id, session)| (*id, session))
+        self.all.iter().map(|(id, session)| (*id, &**session))
     }
 
     pub(crate) fn values(&self) -> impl DoubleEndedIterator<Item = &Session> {
-        self.all.values()
+        self.all.values().map(Box::as_ref)
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Session> {
-        self.all.values_mut()
+        self.all.values_mut().map(Box::as_mut)
     }
 
     /// Lists the numbers of some sessions. The caller can change the sessions meanwhile.
@@ -78,14 +79,14 @@ impl Sessions {
         let id = session.id;
         self.by_key.entry(session.peer.key).or_default().insert(id);
         self.greeting.insert(id);
-        let replaced = self.all.insert(id, session);
+        let replaced = self.all.insert(id, Box::new(session));
         assert!(replaced.is_none(), "the shell never uses a session's number twice");
     }
 
     /// Notes that the peer of a session has greeted.
     pub(crate) fn greeted(&mut self, id: SessionId) {
         self.greeting.remove(&id);
-        if self.all.get(&id).is_some_and(Session::is_hub) {
+        if self.get(&id).is_some_and(Session::is_hub) {
             self.hubs.insert(id);
         }
     }
@@ -105,7 +106,7 @@ impl Sessions {
         for scope in session.interest().into_iter().flat_map(Interest::listed) {
             self.unsubscribe(id, scope);
         }
-        Some(session)
+        Some(*session)
     }
 
     /// Lists the sessions whose peer has not greeted in time.
@@ -133,13 +134,13 @@ impl Sessions {
 /// Sessions with hubs.
 impl Sessions {
     pub(crate) fn hubs(&self) -> impl Iterator<Item = &Session> {
-        self.hubs.iter().filter_map(|id| self.all.get(id))
+        self.hubs.iter().filter_map(|id| self.get(id))
     }
 
     /// Does something with each of them.
     pub(crate) fn each_hub(&mut self, mut with: impl FnMut(&mut Session)) {
         for id in &self.hubs {
-            self.all.get_mut(id).into_iter().for_each(&mut with);
+            self.all.get_mut(id).map(Box::as_mut).into_iter().for_each(&mut with);
         }
     }
 
@@ -155,7 +156,7 @@ impl Sessions {
     }
 
     pub(crate) fn with_key(&self, key: Author) -> impl Iterator<Item = &Session> {
-        self.by_key.get(&key).into_iter().flatten().filter_map(|id| self.all.get(id))
+        self.by_key.get(&key).into_iter().flatten().filter_map(|id| self.get(id))
     }
 
     /// Gives the session that has to end before another one with this key begins.

@@ -76,6 +76,10 @@ impl Queue {
     /// Sends no more of a scope, unless it was held back.
     pub(crate) fn stop(&mut self, scope: &Scope) {
         self.pending.remove(scope);
+        if self.pending.is_empty() {
+            // An empty tree keeps its root, and most sessions are idle.
+            self.pending = BTreeMap::new();
+        }
     }
 
     /// Holds a scope back until [`Queue::release`].
