@@ -68,9 +68,13 @@ impl Generation {
         if expected && !options.accept_loss && !dir.join(engine.file()).exists() {
             return Err(damaged(dir, &format!("its file `{}` is missing", engine.file())));
         }
-        let engine = Engine::open(engine, dir, options)?;
+        let mut engine = Engine::open(engine, dir, options)?;
         sync_dir(dir)?;
         let counted = read_count(dir, &engine)?.unwrap_or_default();
+        // A killed process may have left this count in the kernel's cache. It has to outlast the records that it replaces.
+        if mark.as_ref().is_some_and(|mark| mark.flushes() < counted.flushes) {
+            engine.flush()?;
+        }
         let (journal, live_bytes) = Journal::open(dir, counted.flushes)?;
         let found = counted.flushes + journal.records();
         let (mark, flushes) = settle_mark(dir, mark, found, options.accept_loss)?;
@@ -102,10 +106,10 @@ impl Generation {
 
     /// Applies changes. `sizes` holds the sizes of the changed records.
     pub(super) fn apply(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
-        if self.unflushed != Unflushed::InEngine && self.journal.add(changes) {
-            self.unflushed = Unflushed::InJournal;
-        } else {
-            self.hand_over()?;
+        match self.unflushed {
+            Unflushed::InEngine => {}
+            _ if self.journal.add(changes) => self.unflushed = Unflushed::InJournal,
+            _ => self.hand_over()?,
         }
         for Sizes { before, after, .. } in sizes {
             self.live_bytes = (self.live_bytes + after).saturating_sub(*before);
@@ -121,7 +125,8 @@ impl Generation {
         }
         self.unflushed = Unflushed::InEngine;
         let changes = self.journal.take();
-        if changes.is_empty() { Ok(()) } else { self.apply_to_engine(&changes) }
+        // The engine needs the count even if the journal's records have no changes.
+        if self.journal.records() == 0 { Ok(()) } else { self.apply_to_engine(&changes) }
     }
 
     /// Applies changes, and the count that the next flush will have.

@@ -1,5 +1,6 @@
 //! The journal hides nothing of the engine, loses nothing in a crash, and is needless once the store has closed.
 
+use super::super::generation::Generation;
 use super::super::journal::{JOURNAL_BYTES, JOURNAL_FILE};
 use super::*;
 use crate::testing::random::{Random, seeds};
@@ -104,6 +105,26 @@ fn records_of_an_earlier_round_do_not_come_back() {
         fs::write(held(dir.path()).join(JOURNAL_FILE), earlier).unwrap();
 
         assert_eq!(open(dir.path()).unwrap().get(b"till-1").unwrap().unwrap(), b"closed");
+    });
+}
+
+/// The last step of a compaction may copy nothing.
+#[test]
+fn a_flush_without_changes_counts_like_any_other() {
+    with_each(|engine| {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("generation");
+        Generation::found(&path).unwrap();
+        let mut generation = Generation::open(&path, engine, &DiskOptions::default()).unwrap();
+        generation.apply(&[], &[]).unwrap();
+        generation.close().unwrap();
+        generation.apply(&[(b"till-1".to_vec(), Some(b"open".to_vec()))], &[]).unwrap();
+        generation.flush().unwrap();
+        let killed = copy(dir.path());
+
+        let reopened =
+            Generation::open(&killed.path().join("generation"), engine, &DiskOptions::default()).unwrap();
+        assert_eq!(reopened.get(b"till-1", b"").unwrap().unwrap(), b"open");
     });
 }
 
