@@ -309,11 +309,13 @@ impl DocumentState {
 
     /// Returns the latest time of the events behind values, removals, `first` and `last`, in milliseconds
     /// since 1970.
-    ///
-    /// Events that these have seen are never later. A new event with at least this time is not earlier than
-    /// its causes.
     pub fn latest_ms(&self) -> u64 {
-        self.origins.values().map(|referred| referred.origin.time_ms).max().unwrap_or(0)
+        self.times_ms().max().unwrap_or(0)
+    }
+
+    /// Returns the times of these events.
+    pub(crate) fn times_ms(&self) -> impl Iterator<Item = u64> {
+        self.origins.values().map(|referred| referred.origin.time_ms)
     }
 
     /// Returns the greatest `author_seq` of each chain in this document, in the order of the chains.

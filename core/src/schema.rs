@@ -4,6 +4,7 @@
 //! clock. It never decides whether an event is a member of the set. Invalid input of any size or depth gives
 //! a list of errors that each name a field.
 
+pub mod duration;
 mod errors;
 mod kept;
 pub mod kinds;

@@ -363,26 +363,9 @@ fn has_form_of_rfc3339(text: &str) -> bool {
 
 /// Checks a duration in Go style: `1h30m`, `250ms`.
 pub(super) fn check_duration(text: &str) -> Result<(), String> {
-    const UNITS: [&str; 7] = ["ns", "us", "µs", "ms", "s", "m", "h"];
-    let wrong = || format!("{text:?} is not a duration such as 90s, 1h30m or 250ms");
-    let mut rest = text;
-    if rest.is_empty() {
-        return Err(wrong());
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(digits);
-        if number.parse::<f64>().is_err() {
-            return Err(wrong());
-        }
-        let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, next) = tail.split_at(unit_end);
-        if !UNITS.contains(&unit) {
-            return Err(wrong());
-        }
-        rest = next;
-    }
-    Ok(())
+    // Older nodes refuse days in a resource.
+    let is_good = !text.contains('d') && super::duration::milliseconds(text).is_some();
+    if is_good { Ok(()) } else { Err(format!("{text:?} is not a duration such as 90s, 1h30m or 250ms")) }
 }
 
 /// Checks `sha256:<64 hex digits>`.

@@ -19,26 +19,9 @@ pub fn parse_rfc3339(text: &str) -> Option<u64> {
     u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok()
 }
 
-/// Parses a duration in Go's format to milliseconds: `90s`, `1h30m`, `250ms`.
+/// Parses a duration in Go's format to milliseconds: `90s`, `1.5h`, `1h30m`, `250ms`. It also takes days.
 pub fn parse_duration(text: &str) -> Option<u64> {
-    let mut rest = text;
-    let mut total = 0u64;
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let number: u64 = rest[..digits].parse().ok()?;
-        let unit_length = rest[digits..].bytes().take_while(u8::is_ascii_alphabetic).count();
-        let unit = match &rest[digits..digits + unit_length] {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return None,
-        };
-        total = total.checked_add(number.checked_mul(unit)?)?;
-        rest = &rest[digits + unit_length..];
-    }
-    (!text.is_empty()).then_some(total)
+    driftless_core::schema::duration::milliseconds(text)
 }
 
 /// Formats a duration in Go's format, without rounding.
@@ -94,6 +77,12 @@ mod tests {
             ("250ms", Some(250)),
             ("72h", Some(259_200_000)),
             ("2d", Some(172_800_000)),
+            ("1.5h", Some(5_400_000)),
+            (".5s1.m", Some(60_500)),
+            ("0.1h0.1h0.1h", Some(1_080_000)),
+            ("1500us500µs", Some(2)),
+            ("1.2.3s", None),
+            (".s", None),
             ("", None),
             ("30", None),
             ("s", None),

@@ -2,7 +2,8 @@
 //!
 //! A document as of a time is what its events come to that are not later: the same at every replica that
 //! holds them, whenever they arrived. An event counts from the greatest time among its own and those that
-//! it depends on, so that a clock that was behind does not tear a cause from its effect. What is void now
+//! it depends on, so that a clock that was behind does not tear a cause from its effect. An event from a clock
+//! that was over a year ahead counts from its first effect. What is void now
 //! counts as void then. Checkpoints end the past: what they cover is not to be had any more.
 //!
 //! Nothing here changes the replica, and a page is all that is read at a time.
@@ -125,14 +126,31 @@ pub fn counts_from(history: &[HistoryEntry], event: &EventId) -> Option<u64> {
 
 /// From when on each event counts.
 fn times(history: &[HistoryEntry]) -> BTreeMap<EventId, u64> {
-    let mut times = BTreeMap::new();
+    let own = |entry: &HistoryEntry| (entry.event.id(), entry.event.header().time_ms);
+    let mut times: BTreeMap<EventId, u64> = history.iter().map(own).collect();
+    for entry in history.iter().rev() {
+        let time_ms = times[&entry.event.id()];
+        for cause in &entry.event.header().dependencies {
+            if let Some(cause_ms) = times.get_mut(cause).filter(|cause_ms| is_far_ahead(**cause_ms, time_ms))
+            {
+                *cause_ms = time_ms;
+            }
+        }
+    }
     for entry in history {
-        let header = entry.event.header();
-        let seen = header.dependencies.iter().filter_map(|id| times.get(id)).copied();
-        let time_ms = seen.fold(header.time_ms, u64::max);
+        let seen = entry.event.header().dependencies.iter().filter_map(|id| times.get(id)).copied();
+        let time_ms = seen.fold(times[&entry.event.id()], u64::max);
         times.insert(entry.event.id(), time_ms);
     }
     times
+}
+
+/// Returns whether a cause is over a year later than its effect. Its clock was then wrong, unless the effect's clock
+/// was never set.
+pub(crate) fn is_far_ahead(cause_ms: u64, effect_ms: u64) -> bool {
+    const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
+    const SET_FROM_MS: u64 = 50 * YEAR_MS;
+    effect_ms >= SET_FROM_MS && cause_ms.saturating_sub(effect_ms) > YEAR_MS
 }
 
 /// Makes sure that no checkpoint took away what the wanted state is made of.
@@ -201,6 +219,21 @@ mod tests {
     fn replicas(past: Result<Option<Past>, PastError>) -> Option<Value> {
         let view = past.unwrap()?.view(&document(Kind::Profile, "store-base"))?;
         view.resource.pointer("/spec/values/replicas").cloned()
+    }
+
+    #[test]
+    fn an_event_from_2099_dates_no_later_one_and_one_from_1970_follows_its_causes() {
+        let (mut a, ..) = fleet();
+        let (now, in_2099) = (1_790_000_000_000, 4_070_000_000_000);
+        for (replicas, time_ms) in [(1, now), (2, in_2099), (3, now + 2_000), (4, 5), (5, now + 4_000)] {
+            put(&mut a, replicas, time_ms);
+        }
+        let history = history(&a);
+        let times: Vec<u64> = history.iter().map(|entry| entry.event.header().time_ms).collect();
+        assert_eq!(times, [now, in_2099, now + 2_000, now + 2_000, now + 4_000]);
+        for (time_ms, shown) in [(now + 1_000, 1), (now + 3_000, 4), (now + 5_000, 5)] {
+            assert_eq!(replicas(as_of(&history, time_ms)), Some(json!(shown)));
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::ids::{Boot, EventId};
 use crate::name::{Document, Kind};
 use crate::replica::Replica;
 use crate::replica::held::Held;
+use crate::replica::query::as_of::is_far_ahead;
 use crate::replica::write::{Write, WriteError};
 use crate::store::StoreError;
 
@@ -192,9 +193,9 @@ fn causes(
     Ok((causes, lamport))
 }
 
-/// The clock, raised above every event that the document shows.
+/// The clock, raised above every event that the document shows, except those from a clock far ahead.
 fn time_above(time_ms: u64, state: &DocumentState) -> u64 {
-    time_ms.max(state.latest_ms())
+    state.times_ms().filter(|cause_ms| !is_far_ahead(*cause_ms, time_ms)).fold(time_ms, u64::max)
 }
 
 /// The event that continues the write of another one, which is the last of its chain and document.

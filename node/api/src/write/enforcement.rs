@@ -151,7 +151,14 @@ fn what_is_allowed(site: &SiteFacts, state: &DocumentState) -> String {
 /// Returns an error if a local override would last longer than its site allows.
 fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) -> Option<Cause> {
     let lifetime = site.resource.pointer("/spec/localOverride/maxTTL")?.as_str()?;
-    let latest_ms = now_ms.saturating_add(parse_duration(lifetime)?);
+    let Some(lifetime_ms) = parse_duration(lifetime) else {
+        let (name, writer) = (site.document.name(), writer(state, "maxTTL"));
+        let message = format!(
+            "site/{name} limits a local override to {lifetime:?}, which is no duration (spec.localOverride.maxTTL{writer}); an operator has to mend that first"
+        );
+        return Some(Cause { field: "spec".to_owned(), message });
+    };
+    let latest_ms = now_ms.saturating_add(lifetime_ms);
     let expires_at = spec["expiresAt"].as_str();
     let is_within = expires_at.and_then(parse_rfc3339).is_some_and(|at_ms| at_ms <= latest_ms);
     let field = if expires_at.is_some() { "spec.expiresAt" } else { "spec.permanent" };
