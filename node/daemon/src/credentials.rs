@@ -45,6 +45,9 @@ pub(crate) struct Credentials {
     /// People whose access was revoked, by the hash of their names. Credentials issued up to this time are
     /// refused.
     people: BTreeMap<String, u64>,
+    /// Time of the newest status of a hub, in Unix seconds. Hubs list a revoked credential only until its end. So one
+    /// that ended before this time may be revoked.
+    listed_at: u64,
     fleet: FleetId,
 }
 
@@ -86,8 +89,13 @@ impl Credentials {
             let known = people.entry(tag).or_default();
             *known = until.max(*known);
         }
+        let mut listed_at = 0;
+        for status in &statuses {
+            listed_at =
+                replica.state(&status.document)?.map_or(0, |state| state.latest_ms() / 1_000).max(listed_at);
+        }
         let fleet = replica.fleet();
-        Ok(Self { hubs, revoked, sites, withdrawn: ids.collect(), people, fleet })
+        Ok(Self { hubs, revoked, sites, withdrawn: ids.collect(), people, listed_at, fleet })
     }
 
     /// Checks that a trusted hub signed the token, and that it was not revoked.
@@ -133,7 +141,9 @@ impl Credentials {
                 let revoked_at = self.sites.get(&(namespace.clone(), site.clone()));
                 revoked_at.is_some_and(|revoked_at| peer.issued_at() <= *revoked_at)
             }
-            _ => peer.issued().is_some_and(|(id, issued)| self.has_ended(&id, &issued)),
+            _ => peer.issued().is_some_and(|(id, issued)| {
+                self.has_ended(&id, &issued) || peer.not_after < self.listed_at.min(now_seconds())
+            }),
         };
         was_lost || self.revoked.contains_key(&peer.key) || self.refuses_issuer(&peer.issuer_key)
     }
@@ -244,8 +254,15 @@ impl Runtime {
         }))
     }
 
+    /// A token that was good when the site last heard a hub stays good until it hears one again.
     fn has_expired(&self, token: &AccessToken) -> bool {
-        // A machine without a battery starts in 1970, see `driftless_identity::tls`.
-        now_seconds().max(self.identity().not_before) >= token.expires
+        let time = self.time();
+        let was_good = |heard: u64| {
+            token.issued().issued.unwrap_or(0) <= heard
+                && heard.max(self.credentials().listed_at) < token.expires
+        };
+        let stays_good = || !*time.is_linked.borrow() && time.clock.hub_heard().is_some_and(was_good);
+        // A hub without a battery starts in 1970.
+        now_seconds().max(self.identity().not_before) >= token.expires && !stays_good()
     }
 }

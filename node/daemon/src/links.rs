@@ -25,7 +25,7 @@ use driftless_core::owner::Handle;
 use driftless_fleet::held::Held;
 use driftless_identity::quota::{Shares, network_of};
 use driftless_identity::{
-    ALPN_JOIN, ALPN_SYNC, PeerIdentity, PeerIdentityError, Principal, quic_client_config,
+    ALPN_JOIN, ALPN_SYNC, PeerIdentity, PeerIdentityError, Principal, quic_client_config_with,
 };
 use driftless_sync::proto::{PeerInfo, PeerKind, Reason, SessionId};
 use driftless_sync::quic::{self, Ended, OUTGOING_FRAMES_MAX, Outgoing, Pulse, Side};
@@ -36,7 +36,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Runtime;
-use super::enrolment::exchange;
+use super::enrolment::admission;
 use super::owner::Node;
 use traffic::Counted;
 
@@ -63,6 +63,8 @@ const JOINS_PER_ADDRESS_MAX: usize = 64;
 
 /// TLS alert `unknown_ca`: the peer has certificates of another authority.
 const UNKNOWN_AUTHORITY: u8 = 48;
+/// TLS alert `certificate_expired`, which rustls also sends for a certificate that is not valid yet.
+const OUT_OF_DATE: u8 = 45;
 
 /// Accepts connections until the endpoint closes.
 pub(crate) async fn accept(runtime: Runtime) {
@@ -102,7 +104,7 @@ pub(crate) async fn accept(runtime: Runtime) {
                     };
                     // The future is boxed, because otherwise every session's task would be as large as a
                     // join.
-                    Box::pin(exchange::serve(&runtime, connection)).await;
+                    Box::pin(admission::serve(&runtime, connection)).await;
                 }
                 Some(ALPN_SYNC) => {
                     let reason = session(&runtime, &connection, Side::Accepted, None).await;
@@ -298,7 +300,7 @@ pub(crate) fn hubs(replica: &Held) -> Vec<KnownHub> {
 
 /// Dials one address, and runs the session to its end. Returns the reason of the end, and the peer's key.
 async fn dial_session(runtime: &Runtime, address: &str) -> Result<(String, Option<Author>), DialError> {
-    let tls = quic_client_config(&runtime.identity(), ALPN_SYNC)?;
+    let tls = quic_client_config_with(&runtime.identity(), ALPN_SYNC, &runtime.time().clock)?;
     let connection = dial(runtime.endpoint(), address, tls, runtime.ping_every()).await?;
     let (opened, mut met) = oneshot::channel();
     let reason = session(runtime, &connection, Side::Dialled, Some(opened)).await;

@@ -20,6 +20,8 @@ use super::links::presence::Presences;
 use super::links::revocation_notice::Notices;
 use super::links::traffic::Traffic;
 use super::owner::Node;
+use crate::enrolment::renewal::Renewals;
+use crate::enrolment::time::Time;
 use crate::links::endpoint::Accepting;
 
 /// Watch on an edge's active configuration; `None` until there is one.
@@ -56,6 +58,8 @@ pub(crate) struct Shared {
     /// Last use of each credential.
     pub(crate) people: People,
     pub(crate) notices: Notices,
+    pub(crate) time: Time,
+    pub(crate) renewals: Renewals,
     /// Bytes on links.
     pub(crate) traffic: Traffic,
     pub(crate) content: Content,
@@ -193,6 +197,14 @@ impl Runtime {
 
     pub(crate) fn notices(&self) -> &Notices {
         &self.shared.notices
+    }
+
+    pub(crate) fn time(&self) -> &Time {
+        &self.shared.time
+    }
+
+    pub(crate) fn renewals(&self) -> &Renewals {
+        &self.shared.renewals
     }
 
     pub(crate) fn traffic(&self) -> &Traffic {

@@ -23,8 +23,9 @@ use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_identity::caller::Local;
 use driftless_identity::files::keep_private;
 use driftless_identity::{
-    IdentityError, JoiningNode, KubeconfigError, NodeIdentity, ParseTokenError, Role, SecretKey, SitePattern,
-    TlsError, Token, TokenPurpose, https_server_config, hub_resource, write_admin_kubeconfig,
+    ApiCertificate, IdentityError, JoiningNode, KubeconfigError, NodeIdentity, ParseTokenError, Role,
+    SecretKey, SitePattern, TlsError, Token, TokenPurpose, https_server_config_with, hub_resource,
+    write_admin_kubeconfig,
 };
 use driftless_sync::proto::{EngineConfig, Interest, PeerInfo, PeerKind};
 use driftless_sync::quic;
@@ -35,7 +36,9 @@ use tokio::task::JoinSet;
 
 use super::credentials::people;
 use super::enrolment::exchange::{self, JoinFailure};
-use super::enrolment::{former_keys, renewal};
+use super::enrolment::renewal::{self, Renewals};
+use super::enrolment::time::Time;
+use super::enrolment::{admission, former_keys};
 use super::links::blobs::BlobLinks;
 use super::links::revocation_notice::Notices;
 use super::links::traffic::Traffic;
@@ -235,6 +238,7 @@ pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemo
     };
     let mut daemon = start.run(store, socket, options.api, &options.data_dir).await?;
     let runtime = daemon.runtime.clone();
+    daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), vec![]));
     daemon.tasks.spawn(links::keep_hub_links(runtime.clone()));
     daemon.tasks.spawn(description::describe_hub(runtime, name));
     Ok(daemon)
@@ -283,6 +287,7 @@ pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Dae
     let runtime = daemon.runtime.clone();
     // The active configuration is there before the node reports that it is ready, even without network.
     applier.restore(&runtime).await.map_err(|stopping| DaemonError::Stopped(stopping.to_string()))?;
+    daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), options.hubs.clone()));
     daemon.tasks.spawn(links::keep_edge_links(runtime.clone(), options.hubs, options.peers));
     daemon.applier = Some(ending);
     daemon.tasks.spawn(edge::run(runtime, applier, inventory));
@@ -386,6 +391,10 @@ impl Start {
         api: SocketAddr,
         data_dir: &Path,
     ) -> Result<Daemon, DaemonError> {
+        let time = Time::at_start(data_dir, &self.identity);
+        let api_certificate = ApiCertificate::load(data_dir, &self.identity)?;
+        let renewals =
+            Renewals::new(data_dir, time.is_guessed || (api_certificate.is_none() && !self.kind.is_hub()));
         let boot = new_boot(self.kind.is_hub())?;
         let local = PeerInfo { key: self.identity.author(), kind: self.kind, dialled: false };
         let key = &self.identity;
@@ -418,7 +427,7 @@ impl Start {
             let key = self.identity.author();
             let enrolled = handle.write_async(move |node| {
                 let author = Author(node.replica.fleet().0);
-                match exchange::put(&mut node.replica, &resource, &by, Some(author)) {
+                match admission::put(&mut node.replica, &resource, &by, Some(author)) {
                     // Without room on the disk, the node still starts, because it already holds its
                     // enrolment.
                     Err(WriteError::Store(StoreError::NoRoom(_)))
@@ -432,7 +441,7 @@ impl Start {
             enrolled.await.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))??;
         }
         let quic = local_address(&socket, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?;
-        let accepting = endpoint::Accepting::new(&self.identity, self.ping_every)?;
+        let accepting = endpoint::Accepting::new(&self.identity, &time.clock, self.ping_every)?;
         let endpoint = endpoint::open(&self.identity, boot, &accepting, socket, quic)?;
         let listener = TcpListener::bind(api).await.map_err(|source| DaemonError::Listen {
             what: "the API",
@@ -451,7 +460,8 @@ impl Start {
         let credentials = handle.write_async(Node::credentials).await;
         let credentials = credentials.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))??;
         let local = local_of(&self.identity, self.site, tag);
-        let api_tls = watch::Sender::new(Arc::new(https_server_config(&self.identity)?));
+        let api_tls = https_server_config_with(&self.identity, api_certificate.as_ref(), &time.clock)?;
+        let api_tls = watch::Sender::new(Arc::new(api_tls));
         let tls = api_tls.subscribe();
         let Keeping { content, planner, wanted } = self.keeping;
         let shared = Shared {
@@ -471,6 +481,8 @@ impl Start {
             presences: RwLock::default(),
             people: people?,
             notices: Notices::default(),
+            time,
+            renewals,
             traffic: Traffic::default(),
             content,
             blob_links: BlobLinks::new(self.rate_limit),
@@ -505,7 +517,6 @@ impl Start {
             tasks.spawn(people::watch(runtime.clone(), data_dir.to_owned()));
         }
         tasks.spawn(former_keys::retire_former_keys(runtime.clone()));
-        tasks.spawn(renewal::keep_certificates(runtime.clone(), data_dir.to_owned()));
         Ok(Daemon { runtime, quic, stop, api, tasks, applier: None, owner })
     }
 }

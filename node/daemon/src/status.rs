@@ -174,7 +174,7 @@ fn conditions(node: &Node, is_hub: bool) -> Vec<Value> {
         .chain(maintenance::conditions(node))
         .chain(decommission::conditions(node));
     let told = told.chain(waits).chain(refusals::condition(node)).chain(forks(node));
-    told.chain(if is_hub { None } else { no_hub(node) }).collect()
+    told.chain(crate::enrolment::time::condition()).chain(if is_hub { None } else { no_hub(node) }).collect()
 }
 
 /// Returns the forked chains. They are facts of the log, so every node reports them for as long as it holds

@@ -164,7 +164,7 @@ async fn add_sites(hub: &Daemon) {
                 "apiVersion": "driftless.dev/v1", "kind": "Site",
                 "metadata": {"name": name, "namespace": "default"}, "spec": {"region": "us"},
             });
-            enrolment::exchange::put(&mut node.replica, &site, "ann", None).unwrap();
+            enrolment::admission::put(&mut node.replica, &site, "ann", None).unwrap();
         }
     });
     written.await.unwrap();

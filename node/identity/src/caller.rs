@@ -218,7 +218,7 @@ impl Local {
         let Some((namespace, site)) = &self.site else {
             return if document.is_site_written() {
                 Err(format!(
-                    "only the nodes of site {:?} write such a resource; use the context of one of them",
+                    "only the nodes of site {:?} write such a resource; write it at one of them",
                     document.owner().unwrap_or_default()
                 ))
             } else {

@@ -7,8 +7,10 @@
 //! root    CN=<fleet>             signed by the authority, with its own key       20 years
 //! issuer  CN=<hub>, OU=issuer    signed by the authority, on the hub's node key  10 years, no CA below
 //! leaf    CN=<name>              signed by an issuer, on the holder's key        90 days
+//! API     CN=<node>              signed by an issuer, on an edge's key           10 years, servers only
 //! ```
 
+pub(crate) mod api;
 pub(crate) mod issued;
 pub(crate) mod peer;
 pub(crate) mod pem;
@@ -42,6 +44,9 @@ const ISSUING_TIME_MAX: u64 = 7_289_654_399;
 pub(crate) const HOSTS_MAX: usize = 64;
 /// Names and addresses under which a node's API is called on its own machine.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// End of the name in each API-only certificate. No resolver knows it, so clients give the name beside an address.
+const API_NAME_SUFFIX: &str = ".edge.driftless.invalid";
 
 /// Error of issuing a certificate. Nothing was issued and nothing changed.
 #[derive(Debug, thiserror::Error)]
@@ -122,10 +127,18 @@ pub(crate) fn leaf(
     leaf: &Leaf<'_>,
     now: u64,
 ) -> Result<CertificateDer<'static>, IssueError> {
+    signed_by_hub(hub, &leaf_params(&hub.fleet, leaf, now)?, leaf.key, now)
+}
+
+fn signed_by_hub(
+    hub: &IssuingHub<'_>,
+    params: &CertificateParams,
+    key: Author,
+    now: u64,
+) -> Result<CertificateDer<'static>, IssueError> {
     let parent = issuer_params(&hub.fleet, hub.name, hub.key.public(), now)?;
     let parent = Issuer::from_params(&parent, CertificateSigner::new(hub.key));
-    let params = leaf_params(&hub.fleet, leaf, now)?;
-    Ok(params.signed_by(&CertifiedPublicKey(leaf.key.0), &parent)?.into())
+    Ok(params.signed_by(&CertifiedPublicKey(key.0), &parent)?.into())
 }
 
 /// Builds the trust anchor of a fleet from its id alone.

@@ -17,6 +17,7 @@ const VERSION: u32 = 1;
 const IDENTITY: &str = "identity.json";
 const NODE_KEY: &str = "node.key";
 const NODE_CHAIN: &str = "node.pem";
+const API_CHAIN: &str = "api.pem";
 const OPERATOR_KEY: &str = "operator.key";
 const OPERATOR_CHAIN: &str = "operator.pem";
 const ROOT: &str = "root.pem";
@@ -117,6 +118,20 @@ impl Directory {
     pub(crate) fn remove_authority_key(&self) -> Result<(), IdentityError> {
         let path = self.0.join(AUTHORITY_KEY);
         files::remove(&path).map_err(|source| IdentityError::File { path, source })
+    }
+
+    /// Reads an edge's API-only certificate, if there is one.
+    pub(crate) fn read_api_chain(&self) -> Result<Option<String>, IdentityError> {
+        let path = self.0.join(API_CHAIN);
+        match fs::read(&path) {
+            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(IdentityError::File { path, source }),
+        }
+    }
+
+    pub(crate) fn write_api_chain(&self, pem: &str) -> Result<(), IdentityError> {
+        self.write(API_CHAIN, pem.as_bytes())
     }
 
     /// Writes every file. `identity.json` comes last and shows that the others are complete.

@@ -40,7 +40,7 @@ pub fn keep_private(data_dir: &Path, inner: &Path, is_passed: bool) -> io::Resul
 
 /// Writes `content` to `path`, for the owner alone. The file is durable and complete when this returns. After
 /// an error or a crash, the file keeps its old content.
-pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);

@@ -11,7 +11,7 @@ use driftless_format::yaml::{self, YamlError};
 use serde_json::{Value, json};
 
 use super::certificate::pem;
-use super::{Credential, NodeIdentity, Role, files};
+use super::{ApiCertificate, Credential, NodeIdentity, Role, files};
 
 /// File name of a data directory's own kubeconfig.
 pub const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
@@ -105,7 +105,11 @@ pub fn write_admin_kubeconfig(
     server_url: &str,
 ) -> Result<PathBuf, KubeconfigError> {
     let path = dir.join(ADMIN_KUBECONFIG);
-    let config = kubeconfig(&admin_context(node), node, &node.operator, server_url);
+    let mut config = kubeconfig(&admin_context(node), node, &node.operator, server_url);
+    // A node reports an unreadable certificate when it loads that for its API.
+    if let Ok(Some(certificate)) = ApiCertificate::load(dir, node) {
+        config["clusters"][0]["cluster"]["tls-server-name"] = json!(certificate.name());
+    }
     let text = format!("{config:#}\n");
     match files::write_private(&path, text.as_bytes()) {
         Ok(()) => Ok(path),

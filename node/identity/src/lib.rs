@@ -12,6 +12,7 @@
 //! identity/identity.json   role, names, addresses; written last, so it exists when all else does
 //!          node.key        signs events, TLS, and on a hub certificates
 //!          node.pem        the node's certificate and its issuer's
+//!          api.pem         at an edge, the certificate for the API alone and its issuer's
 //!          operator.key    the local operator's, which admin.kubeconfig carries
 //!          operator.pem    the local operator's certificate and its issuer's
 //!          root.pem        the fleet's root certificate, for clients that want a file
@@ -48,13 +49,14 @@ use self::directory::Directory;
 
 pub use self::authority::key_file::AuthorityError;
 pub use self::authority::offline_signing::{SIGNED_TOGETHER_MAX, SignedAnswer, SigningError, SigningRequest};
+pub use self::certificate::api::ApiCertificate;
 pub use self::certificate::issued::{Issued, leave_note, notes};
 pub use self::certificate::peer::{PeerIdentity, PeerIdentityError, is_edge};
 pub use self::certificate::pem::{ParsePemError, decode_certificates, encode_certificates};
 pub use self::certificate::{IssueError, IssuingHub, LEAF_LIFETIME};
 pub use self::directory::IdentityError;
 pub use self::enrolment::documents::{hub_resource, hub_status_resource, member_resource, site_resource};
-pub use self::enrolment::frame::{JOIN_FRAME_BYTES_MAX, JoinAsk, JoinFrameError, JoinReply};
+pub use self::enrolment::frame::{GrantExtras, JOIN_FRAME_BYTES_MAX, JoinAsk, JoinFrameError, JoinReply};
 pub use self::enrolment::hub_side::{
     Enrolment, JOIN_EXPORTER_LABEL, JoinExporter, JoinFacts, JoinGrant, JoinRefused, JoinRequest, JoinTarget,
     VerifiedJoin, verify_join,
@@ -68,9 +70,11 @@ pub use self::kubeconfig::{
     read_kubeconfig, write_admin_kubeconfig,
 };
 pub use self::principal::{ParsePrincipalError, Principal};
+pub use self::tls::clock::TlsClock;
 pub use self::tls::{
     ALPN_HTTP, ALPN_JOIN, ALPN_SYNC, ClientPem, QUIC_SERVER_NAME, TlsError, https_client_config,
-    https_server_config, join_client_config, quic_client_config, quic_server_config,
+    https_server_config, https_server_config_with, join_client_config, quic_client_config,
+    quic_client_config_with, quic_server_config, quic_server_config_with,
 };
 pub use self::token::access::{ACCESS_PREFIX, ACCESS_SECONDS_MAX, AccessError, AccessToken, NodeKind};
 pub use self::token::join::{
@@ -250,6 +254,11 @@ impl NodeIdentity {
         let principal = Principal::User { name: name.to_owned() };
         let chain = self.issue(&principal, key.public(), roles, now)?;
         Ok(Credential { key, chain })
+    }
+
+    /// Returns the time at which a hub issued the certificate, in Unix seconds.
+    pub fn issued_at(&self) -> u64 {
+        self.not_before.saturating_add(certificate::BACKDATED.as_secs())
     }
 
     /// Returns whether less than a third of the certificate's lifetime is left.

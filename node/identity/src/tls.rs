@@ -9,6 +9,8 @@
 //! the server makes it optional. **Code that accepts connections must refuse `driftless/1` unless
 //! [`PeerIdentity::from_connection_certs`] succeeds.**
 
+pub(crate) mod clock;
+
 use std::sync::Arc;
 
 use driftless_core::ids::FleetId;
@@ -21,7 +23,6 @@ use rustls::server::{
     WebPkiClientVerifier,
 };
 use rustls::sign::CertifiedKey;
-use rustls::time_provider::TimeProvider;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore, ServerConfig,
     SignatureScheme,
@@ -29,10 +30,11 @@ use rustls::{
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use super::certificate::peer::PeerIdentity;
+use self::clock::{ClientsNowOrThen, TlsClock};
+use super::certificate::peer::{self, PeerIdentity};
 use super::certificate::pem::{self, ParsePemError};
 use super::certificate::root_store;
-use super::{NodeIdentity, Principal};
+use super::{ApiCertificate, NodeIdentity, Principal};
 
 /// The protocol of synchronisation; both sides present a certificate.
 pub const ALPN_SYNC: &[u8] = b"driftless/1";
@@ -68,9 +70,14 @@ pub enum TlsError {
 /// Configures a node's QUIC endpoint. It accepts client certificates of this fleet, or none (see the module's
 /// documentation).
 pub fn quic_server_config(node: &NodeIdentity) -> Result<ServerConfig, TlsError> {
-    let mut config = ServerConfig::builder_with_details(provider(), clock_of(node))
+    quic_server_config_with(node, &TlsClock::default())
+}
+
+/// Does the same with a node's own clock.
+pub fn quic_server_config_with(node: &NodeIdentity, clock: &TlsClock) -> Result<ServerConfig, TlsError> {
+    let mut config = ServerConfig::builder_with_details(provider(), clock.not_before(node.not_before))
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(optional_client(&node.fleet)?)
+        .with_client_cert_verifier(optional_client(&node.fleet, clock)?)
         .with_single_cert(node.chain.clone(), node.key.to_pkcs8_der())?;
     config.alpn_protocols = vec![ALPN_SYNC.to_vec(), ALPN_JOIN.to_vec()];
     Ok(without_resumption(config))
@@ -78,8 +85,17 @@ pub fn quic_server_config(node: &NodeIdentity) -> Result<ServerConfig, TlsError>
 
 /// Configures a client that dials a hub or another node as a member of the fleet.
 pub fn quic_client_config(node: &NodeIdentity, alpn: &[u8]) -> Result<ClientConfig, TlsError> {
-    let verifier = Arc::new(NodeVerifier::new(node.fleet, Expected::Node));
-    let mut config = ClientConfig::builder_with_details(provider(), clock_of(node))
+    quic_client_config_with(node, alpn, &TlsClock::default())
+}
+
+/// Does the same with a node's own clock.
+pub fn quic_client_config_with(
+    node: &NodeIdentity,
+    alpn: &[u8],
+    clock: &TlsClock,
+) -> Result<ClientConfig, TlsError> {
+    let verifier = Arc::new(NodeVerifier::new(node.fleet, Expected::Node(clock.clone())));
+    let mut config = ClientConfig::builder_with_details(provider(), clock.not_before(node.not_before))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
@@ -91,6 +107,8 @@ pub fn quic_client_config(node: &NodeIdentity, alpn: &[u8]) -> Result<ClientConf
 }
 
 /// Configures a client that dials a hub with only a token. The server must be a hub of the pinned fleet.
+///
+/// The client's clock decides nothing, as the client may learn the time from this hub.
 pub fn join_client_config(fleet: &FleetId) -> Result<ClientConfig, TlsError> {
     let verifier = Arc::new(NodeVerifier::new(*fleet, Expected::Hub));
     let mut config = ClientConfig::builder_with_provider(provider())
@@ -109,10 +127,19 @@ pub fn join_client_config(fleet: &FleetId) -> Result<ClientConfig, TlsError> {
 /// Browsers do not support Ed25519. They get a self-signed certificate, whose key lives as long as the
 /// configuration. The browser warns the user, as it does for any private authority.
 pub fn https_server_config(node: &NodeIdentity) -> Result<ServerConfig, TlsError> {
-    let mut config = ServerConfig::builder_with_details(provider(), clock_of(node))
+    https_server_config_with(node, None, &TlsClock::default())
+}
+
+/// Does the same with a node's own clock. Clients that ask for the name of `api` get that certificate.
+pub fn https_server_config_with(
+    node: &NodeIdentity,
+    api: Option<&ApiCertificate>,
+    clock: &TlsClock,
+) -> Result<ServerConfig, TlsError> {
+    let mut config = ServerConfig::builder_with_details(provider(), clock.not_before(node.not_before))
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(optional_client(&node.fleet)?)
-        .with_cert_resolver(Arc::new(ApiCertificates::new(node)?));
+        .with_client_cert_verifier(optional_client(&node.fleet, clock)?)
+        .with_cert_resolver(Arc::new(ApiCertificates::new(node, api)?));
     config.alpn_protocols = vec![ALPN_HTTP.to_vec(), ALPN_HTTP_1_0.to_vec()];
     Ok(without_resumption(config))
 }
@@ -123,13 +150,15 @@ pub fn https_client_config(ca_pem: &str, client: Option<ClientPem<'_>>) -> Resul
     for certificate in pem::decode_certificates(ca_pem)? {
         roots.add(certificate)?;
     }
-    let builder = ClientConfig::builder_with_provider(provider())
+    let chain = client.map_or(Ok(vec![]), |client| pem::decode_certificates(client.certificates))?;
+    let issued_at = chain.first().and_then(peer::issued_at).unwrap_or(0);
+    let builder = ClientConfig::builder_with_details(provider(), TlsClock::default().not_before(issued_at))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots);
     let mut config = match client {
         None => builder.with_no_client_auth(),
         Some(client) => builder.with_client_auth_cert(
-            pem::decode_certificates(client.certificates)?,
+            chain,
             PrivateKeyDer::from_pem_slice(client.key.as_bytes())
                 .map_err(|error| TlsError::KeyPem(error.to_string()))?,
         )?,
@@ -148,14 +177,19 @@ pub struct ClientPem<'a> {
     pub key: &'a str,
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn optional_client(fleet: &FleetId) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(fleet)), provider())
-        .allow_unauthenticated()
-        .build()
+fn optional_client(
+    fleet: &FleetId,
+    clock: &TlsClock,
+) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(fleet)), provider());
+    Ok(Arc::new(ClientsNowOrThen {
+        verifier: verifier.allow_unauthenticated().build()?,
+        clock: clock.clone(),
+    }))
 }
 
 fn without_resumption(mut config: ServerConfig) -> ServerConfig {
@@ -164,31 +198,16 @@ fn without_resumption(mut config: ServerConfig) -> ServerConfig {
     config
 }
 
-/// The wall clock, but never before the start of the node's own certificate.
-///
-/// A machine without a battery starts in 1970. Until its clock is set, it would find every certificate not
-/// yet valid.
-#[derive(Debug)]
-struct Clock {
-    not_before: UnixTime,
-}
-
-impl TimeProvider for Clock {
-    fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::now().max(self.not_before))
-    }
-}
-
-fn clock_of(node: &NodeIdentity) -> Arc<dyn TimeProvider> {
-    let not_before = UnixTime::since_unix_epoch(std::time::Duration::from_secs(node.not_before));
-    Arc::new(Clock { not_before })
+pub(crate) fn unix_time(seconds: u64) -> UnixTime {
+    UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
 /// Identity that a client expects at the other end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 enum Expected {
+    /// A hub, whatever the time.
     Hub,
-    Node,
+    Node(TlsClock),
 }
 
 /// Verifies a server by the fleet's key and its SPIFFE id.
@@ -218,13 +237,21 @@ impl ServerCertVerifier for NodeVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let leaf = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, algorithms)?;
+        let check = |time| {
+            verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, time, algorithms)
+        };
+        match &self.expected {
+            Expected::Hub => check(peer::issued_at(end_entity).map_or(now, unix_time))?,
+            // A hub renews its own certificate. If that seems expired, a clock is wrong.
+            Expected::Node(clock) if peer::is_edge(end_entity) => clock.now_or_then(now, check)?,
+            Expected::Node(_) => check(now)?,
+        }
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
         let peer = PeerIdentity::from_connection_certs(&self.fleet, &chain)
             .map_err(|error| CertificateError::Other(OtherError(Arc::new(error))))?;
         let wanted = match self.expected {
             Expected::Hub => matches!(peer.principal, Principal::Hub { .. }),
-            Expected::Node => peer.principal.is_node(),
+            Expected::Node(_) => peer.principal.is_node(),
         };
         if wanted {
             Ok(ServerCertVerified::assertion())
@@ -260,13 +287,18 @@ impl ServerCertVerifier for NodeVerifier {
 #[derive(Debug)]
 struct ApiCertificates {
     node: Arc<CertifiedKey>,
+    /// An edge's API-only certificate, with its name.
+    named: Option<(String, Arc<CertifiedKey>)>,
     browser: Arc<CertifiedKey>,
 }
 
 impl ApiCertificates {
-    fn new(node: &NodeIdentity) -> Result<Self, TlsError> {
+    fn new(node: &NodeIdentity, api: Option<&ApiCertificate>) -> Result<Self, TlsError> {
         let provider = provider();
-        let own = CertifiedKey::from_der(node.chain.clone(), node.key.to_pkcs8_der(), &provider)?;
+        let certified = |chain: &[_]| {
+            CertifiedKey::from_der(chain.to_vec(), node.key.to_pkcs8_der(), &provider).map(Arc::new)
+        };
+        let named = api.map(|api| certified(&api.chain).map(|key| (api.name.clone(), key))).transpose()?;
         let p256 = rcgen::KeyPair::generate()?;
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()])?;
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -275,16 +307,16 @@ impl ApiCertificates {
         let certificate = params.self_signed(&p256)?.into();
         let key = PrivateKeyDer::Pkcs8(p256.serialize_der().into());
         let browser = CertifiedKey::from_der(vec![certificate], key, &provider)?;
-        Ok(Self { node: Arc::new(own), browser: Arc::new(browser) })
+        Ok(Self { node: certified(&node.chain)?, named, browser: Arc::new(browser) })
     }
 }
 
 impl ResolvesServerCert for ApiCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if hello.signature_schemes().contains(&SignatureScheme::ED25519) {
-            Some(Arc::clone(&self.node))
-        } else {
-            Some(Arc::clone(&self.browser))
-        }
+        Some(Arc::clone(match &self.named {
+            _ if !hello.signature_schemes().contains(&SignatureScheme::ED25519) => &self.browser,
+            Some((name, named)) if hello.server_name() == Some(name) => named,
+            _ => &self.node,
+        }))
     }
 }

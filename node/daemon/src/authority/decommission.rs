@@ -33,6 +33,9 @@ struct Request {
     online: bool,
     #[serde(default)]
     reason: String,
+    /// Checks the request, and changes nothing.
+    #[serde(default)]
+    dry_run: bool,
 }
 
 /// Reason why no site was decommissioned.
@@ -67,9 +70,11 @@ impl Runtime {
                  nodes then keep their data, and get no more updates"
             )));
         }
-        let reason = request.reason;
-        let done =
-            self.owner.write_async(move |node| decommission(&mut node.replica, &sites, &by, &reason)).await;
+        let Request { reason, dry_run, .. } = request;
+        let done = self
+            .owner
+            .write_async(move |node| decommission(&mut node.replica, &sites, (&by, &reason), dry_run))
+            .await;
         match done.map_err(|error| StatusError::unavailable(error.to_string()))? {
             Ok(done) => Ok(json!({"decommissioned": done})),
             Err(Refused::Write(error @ WriteError::Store(_))) => {
@@ -83,8 +88,8 @@ impl Runtime {
 fn decommission(
     replica: &mut Held,
     sites: &[Document],
-    by: &str,
-    reason: &str,
+    (by, reason): (&str, &str),
+    is_dry_run: bool,
 ) -> Result<Vec<Value>, Refused> {
     let authority = Author(replica.fleet().0);
     if !replica.authors().any(|author| author == authority) {
@@ -101,8 +106,10 @@ fn decommission(
     for site in sites {
         let write = Write::new(site.clone(), ChangeRequest::Delete, by, now_ms()).because(reason);
         let name = format!("{}/{}", site.namespace(), site.name());
+        if is_dry_run {
+            done.push(json!({"site": name}));
         // A site that is named twice is already gone the second time.
-        if replica.holds_site(&site.scope()) {
+        } else if replica.holds_site(&site.scope()) {
             done.push(json!({"site": name, "events": replica.decommission(&write)?}));
         }
     }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::access_tokens::{self, WithdrawError};
 use crate::Runtime;
+use crate::enrolment::second_machine::Existing;
 
 /// Default validity of a token.
 const LIFETIME: Duration = Duration::from_secs(3_600);
@@ -60,7 +61,7 @@ struct Request {
 }
 
 impl Runtime {
-    /// Mints a token and returns `{id, token, expires}`. Its record is durable by then.
+    /// Mints a token and returns `{id, token, expires, warning}`. Its record is durable by then.
     pub(crate) async fn mint(&self, request: Value) -> Result<Value, StatusError> {
         let request: Request =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
@@ -72,11 +73,24 @@ impl Runtime {
         let (token, record) = Token::mint(&identity, spec, now, random)
             .map_err(|error| StatusError::bad_request(error.to_string()))?;
         let expires = record.spec().expires;
-        let stored = self.owner.write_async(move |node| store(&mut node.replica, &record)).await;
-        stored
+        let stored = self.owner.write_async(move |node| {
+            store(&mut node.replica, &record)?;
+            match &record.spec().purpose {
+                TokenPurpose::Edge { namespace, site: SitePattern::Named(site), labels } => {
+                    Existing::at(&node.replica, (namespace, site, None), labels)
+                }
+                _ => Ok(None),
+            }
+        });
+        let existing = stored
+            .await
             .map_err(|error| StatusError::unavailable(error.to_string()))?
             .map_err(|error| StatusError::internal(error.to_string()))?;
-        Ok(json!({"id": token.id().to_string(), "token": token.as_str(), "expires": expires}))
+        let mut answer = json!({"id": token.id().to_string(), "token": token.as_str(), "expires": expires});
+        if let Some(warning) = existing.and_then(|existing| existing.warning()) {
+            answer["warning"] = json!(warning);
+        }
+        Ok(answer)
     }
 
     fn spec(&self, request: Request) -> Result<TokenSpec, StatusError> {

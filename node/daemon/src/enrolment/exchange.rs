@@ -1,38 +1,32 @@
-//! The exchange of a token for certificates over one QUIC stream, on both sides.
+//! A node's side of enrolment: it trades a token or its key for certificates, over one QUIC stream.
 //!
-//! The rules are in [`driftless_identity`]. This module transports the two frames, and reads the facts for
-//! the rules from the replica. The hub makes each grant durable before it answers.
+//! The rules are in [`driftless_identity`]. This module transports the two frames.
 
 use std::path::Path;
 use std::time::Duration;
 
 use driftless_core::authority::List;
 use driftless_core::ids::Author;
-use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{ChangeRequest, Write, WriteError};
-use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
-use driftless_fleet::held::Held;
-use driftless_fleet::{catch_up, own_revocation};
+use driftless_format::time::rfc3339;
 use driftless_identity::{
-    Enrolment, JOIN_EXPORTER_LABEL, JOIN_FRAME_BYTES_MAX, JoinAsk, JoinError, JoinExporter, JoinFacts,
-    JoinFrameError, JoinGrant, JoinRefused, JoinReply, JoinRequest, JoinTarget, JoiningNode, NodeIdentity,
-    PeerIdentityError, Principal, RenewalError, RenewalGrant, RenewalRequest, RetireRequest, Role, Token,
-    VerifiedJoin, grant_renewal, hub_resource, join_client_config, verify_join,
+    GrantExtras, JOIN_EXPORTER_LABEL, JOIN_FRAME_BYTES_MAX, JoinAsk, JoinError, JoinExporter, JoinFrameError,
+    JoinRefused, JoinReply, JoinRequest, JoiningNode, NodeIdentity, PeerIdentity, PeerIdentityError,
+    Principal, RenewalError, RenewalRequest, RetireRequest, Role, Token, TokenPurpose, join_client_config,
 };
 use driftless_sync::quic::PING_EVERY;
-use serde_json::Value;
 use tokio::time::timeout;
 
+use super::time;
 use crate::Runtime;
-use crate::authority::{offline, revoke};
-use crate::credentials::join_tokens;
 use crate::links::dial::{self, DialError};
 
 /// Time limit for one attempt to join.
-const ATTEMPT: Duration = Duration::from_secs(15);
-/// Size of a frame's length field, in bytes.
-const LENGTH_BYTES: usize = 4;
+pub(super) const ATTEMPT: Duration = Duration::from_secs(15);
+/// Size of the largest frame with its length field, in bytes.
+pub(super) const FRAME_BYTES_MAX: usize = JOIN_FRAME_BYTES_MAX + 4;
+
+type Reply = (JoinReply, GrantExtras);
 
 /// Reason why a node did not join. Its keys stay, so that it can ask again.
 #[derive(Debug, thiserror::Error)]
@@ -74,11 +68,22 @@ pub async fn join(
     let mut other = None;
     for address in addresses {
         match timeout(ATTEMPT, ask(&node, token, address, name, site)).await {
-            Ok(Ok((request, JoinReply::Granted(grant)))) => {
-                return Ok(node.accept(token, &request, &grant, hosts, now_seconds())?);
+            Ok(Ok((request, (JoinReply::Granted(grant), extras)))) => {
+                if let Some(pem) = &extras.api_pem {
+                    node.keep_api_certificate(pem).map_err(JoinError::from)?;
+                }
+                let identity = node.accept(token, &request, &grant, hosts, now_seconds())?;
+                if !identity.is_hub() {
+                    time::correct(identity.issued_at());
+                }
+                extras.warning.inspect(|warning| tracing::warn!("{warning}"));
+                return Ok(identity);
             }
-            Ok(Ok((_, JoinReply::Refused(refused)))) => return Err(refused.into()),
-            Ok(Ok((_, JoinReply::Renewed(_) | JoinReply::Retired))) => {
+            Ok(Err(error @ ExchangeError::Clock { .. })) => {
+                return Err(JoinRefused::Issue { detail: error.to_string() }.into());
+            }
+            Ok(Ok((_, (JoinReply::Refused(refused), _)))) => return Err(refused.into()),
+            Ok(Ok((_, (JoinReply::Renewed(_) | JoinReply::Retired, _)))) => {
                 last = "the hub's answer does not fit the request".to_owned()
             }
             Ok(Err(ExchangeError::OtherHub(refused))) => {
@@ -117,9 +122,13 @@ pub async fn join_again(
 
 /// Reason why an exchange ended early.
 #[derive(Debug, thiserror::Error)]
-enum ExchangeError {
+pub(super) enum ExchangeError {
     #[error(transparent)]
     Dial(#[from] DialError),
+    #[error(
+        "a new hub needs the right time, and its clock says {time}, when the other hub's certificate is not valid: set the clock"
+    )]
+    Clock { time: String },
     #[error("the connection cannot be tied to the request")]
     Exporter,
     #[error(transparent)]
@@ -143,7 +152,7 @@ async fn ask(
     address: &str,
     name: &str,
     site: Option<&str>,
-) -> Result<(JoinRequest, JoinReply), ExchangeError> {
+) -> Result<(JoinRequest, Reply), ExchangeError> {
     let tls = join_client_config(&token.fleet()).map_err(DialError::from)?;
     let endpoint = dial::client_endpoint()?;
     let connection = dial::dial(&endpoint, address, tls, PING_EVERY).await?;
@@ -157,11 +166,19 @@ async fn ask(
             _ => JoinRefused::OtherHub { hub: token.hub().to_owned() },
         }));
     }
+    // A hub dates certificates, and so tells its edges the time.
+    if token.spec().purpose == TokenPurpose::Hub && !is_valid_at(&hub, now_seconds()) {
+        return Err(ExchangeError::Clock { time: rfc3339(now_ms()) });
+    }
     let request = node.request(token, name, site, &exporter(&connection)?);
     let reply = exchange(&connection, &JoinAsk::Join(request.clone())).await?;
     connection.close(0u32.into(), b"done");
     endpoint.wait_idle().await;
     Ok((request, reply))
+}
+
+fn is_valid_at(hub: &PeerIdentity, time: u64) -> bool {
+    (hub.not_before..=hub.not_after).contains(&time)
 }
 
 /// Reason why a hub did not fulfil a member's request. Nothing was changed.
@@ -176,22 +193,30 @@ pub(crate) enum RenewFailure {
 }
 
 /// Lets the first hub that answers renew an edge's certificates.
-pub(crate) async fn renew(runtime: &Runtime, identity: &mut NodeIdentity) -> Result<(), RenewFailure> {
+pub(crate) async fn renew(
+    runtime: &Runtime,
+    addresses: &[String],
+    identity: &mut NodeIdentity,
+) -> Result<GrantExtras, RenewFailure> {
     let mut last = "no address is known".to_owned();
-    for address in runtime.uplink_addresses().await {
+    for address in addresses {
         let ask = |exporter: &JoinExporter| JoinAsk::Renew(RenewalRequest::new(identity, exporter));
-        match timeout(ATTEMPT, ask_as_member(identity, &address, ask)).await {
-            Ok(Ok(JoinReply::Renewed(grant))) => {
+        match timeout(ATTEMPT, ask_as_member(identity, address, ask)).await {
+            Ok(Ok((hub, (JoinReply::Renewed(grant), extras)))) => {
                 let mut renewed = identity.clone();
                 renewed.take_renewal(&grant)?;
-                if !runtime.refuses_issuer_of(&renewed) {
+                if runtime.refuses_issuer_of(&renewed) {
+                    last = format!("the hub at {address} was revoked");
+                } else if !is_valid_at(&hub, renewed.issued_at()) {
+                    last =
+                        format!("the clock of the hub at {address} is wrong, by the hub's own certificate");
+                } else {
                     *identity = renewed;
-                    return Ok(());
+                    return Ok(extras);
                 }
-                last = format!("the hub at {address} was revoked");
             }
-            Ok(Ok(JoinReply::Refused(refused))) => return Err(refused.into()),
-            Ok(Ok(JoinReply::Granted(_) | JoinReply::Retired)) => {
+            Ok(Ok((_, (JoinReply::Refused(refused), _)))) => return Err(refused.into()),
+            Ok(Ok((_, (JoinReply::Granted(_) | JoinReply::Retired, _)))) => {
                 last = "the hub's answer does not fit the request".to_owned()
             }
             Ok(Err(error)) => last = error.to_string(),
@@ -231,7 +256,8 @@ async fn retire_at(
         let ask = |exporter: &JoinExporter| {
             JoinAsk::Retire(RetireRequest::new(identity, former, list.clone(), exporter))
         };
-        match timeout(ATTEMPT, ask_as_member(identity, address, ask)).await {
+        let reply = async { ask_as_member(identity, address, ask).await.map(|(_, (reply, _))| reply) };
+        match timeout(ATTEMPT, reply).await {
             Ok(Ok(JoinReply::Retired)) => {}
             // Without the authority's key, a hub stores each list for offline signing, so the node sends them
             // all.
@@ -253,212 +279,35 @@ async fn retire_at(
     retired
 }
 
-/// Sends a hub a request for which the node's key is sufficient.
+/// Sends a hub a request for which the node's key is sufficient. Returns the hub with its reply.
 async fn ask_as_member(
     identity: &NodeIdentity,
     address: &str,
     ask: impl FnOnce(&JoinExporter) -> JoinAsk,
-) -> Result<JoinReply, ExchangeError> {
+) -> Result<(PeerIdentity, Reply), ExchangeError> {
     let tls = join_client_config(&identity.fleet).map_err(DialError::from)?;
     let endpoint = dial::client_endpoint()?;
     let connection = dial::dial(&endpoint, address, tls, PING_EVERY).await?;
+    let hub = dial::peer_of(&connection, &identity.fleet)?;
     let reply = exchange(&connection, &ask(&exporter(&connection)?)).await?;
     connection.close(0u32.into(), b"done");
     endpoint.wait_idle().await;
-    Ok(reply)
+    Ok((hub, reply))
 }
 
-async fn exchange(connection: &quinn::Connection, ask: &JoinAsk) -> Result<JoinReply, ExchangeError> {
+async fn exchange(connection: &quinn::Connection, ask: &JoinAsk) -> Result<Reply, ExchangeError> {
     let (mut send, mut receive) = connection.open_bi().await?;
     send.write_all(&ask.to_frame()).await?;
     // A newly opened stream can always be finished.
     let _ = send.finish();
-    let frame = receive.read_to_end(JOIN_FRAME_BYTES_MAX + LENGTH_BYTES).await?;
-    Ok(JoinReply::from_frame(&frame)?)
+    let frame = receive.read_to_end(FRAME_BYTES_MAX).await?;
+    Ok((JoinReply::from_frame(&frame)?, GrantExtras::from_frame(&frame)?))
 }
 
-fn exporter(connection: &quinn::Connection) -> Result<JoinExporter, ExchangeError> {
+pub(super) fn exporter(connection: &quinn::Connection) -> Result<JoinExporter, ExchangeError> {
     let mut exporter = JoinExporter::default();
     connection
         .export_keying_material(&mut exporter, JOIN_EXPORTER_LABEL, b"")
         .map_err(|_| ExchangeError::Exporter)?;
     Ok(exporter)
-}
-
-/// Answers one request on an accepted connection.
-pub(crate) async fn serve(runtime: &Runtime, connection: quinn::Connection) {
-    let served = timeout(ATTEMPT, answer(runtime, &connection)).await;
-    match served {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::info!(%error, peer = %connection.remote_address(), "a join broke off"),
-        Err(_) => tracing::info!(peer = %connection.remote_address(), "a join took too long"),
-    }
-}
-
-async fn answer(runtime: &Runtime, connection: &quinn::Connection) -> Result<(), ExchangeError> {
-    let (mut send, mut receive) = connection.accept_bi().await?;
-    let frame = receive.read_to_end(JOIN_FRAME_BYTES_MAX + LENGTH_BYTES).await?;
-    let exporter = exporter(connection)?;
-    let reply = match JoinAsk::from_frame(&frame) {
-        Ok(JoinAsk::Join(request)) => match runtime.admit(request, exporter).await {
-            Ok(grant) => JoinReply::Granted(Box::new(grant)),
-            Err(refused) => {
-                tracing::warn!(%refused, peer = %connection.remote_address(), "a node may not join");
-                JoinReply::Refused(refused)
-            }
-        },
-        Ok(JoinAsk::Renew(request)) => match runtime.reissue(request, exporter).await {
-            Ok(grant) => JoinReply::Renewed(Box::new(grant)),
-            Err(refused) => JoinReply::Refused(refused),
-        },
-        Ok(JoinAsk::Retire(request)) => match runtime.retire_for(request, &exporter).await {
-            Ok(()) => JoinReply::Retired,
-            Err(refused) => JoinReply::Refused(refused),
-        },
-        Err(error) => JoinReply::Refused(JoinRefused::Malformed { detail: error.to_string() }),
-    };
-    send.write_all(&reply.to_frame()).await?;
-    // The peer closes the connection when it has the answer. If the peer is gone, the result does not matter.
-    let _ = send.finish();
-    let _ = send.stopped().await;
-    Ok(())
-}
-
-impl Runtime {
-    /// Verifies a request, enrols the node, and returns the grant once all of it is durable.
-    async fn admit(&self, request: JoinRequest, exporter: JoinExporter) -> Result<JoinGrant, JoinRefused> {
-        let hub = self.identity();
-        let addresses = self.hub_addresses().await;
-        let granted = self
-            .owner
-            .write_async(move |node| admit(&mut node.replica, &hub, &request, &exporter, addresses))
-            .await;
-        granted.unwrap_or_else(|stopped| Err(JoinRefused::Issue { detail: stopped.to_string() }))
-    }
-}
-
-impl Runtime {
-    /// Issues new certificates to an enrolled node.
-    async fn reissue(
-        &self,
-        request: RenewalRequest,
-        exporter: JoinExporter,
-    ) -> Result<RenewalGrant, JoinRefused> {
-        let key = request.node_key;
-        let known = self.owner.read_async(move |node| enrolled_as(&node.replica, &key)).await;
-        let known = known.map_err(|stopped| JoinRefused::Issue { detail: stopped.to_string() })?;
-        let addresses = self.hub_addresses().await;
-        grant_renewal(&self.identity(), &request, &exporter, known.as_ref(), &addresses, now_seconds())
-    }
-}
-
-fn admit(
-    replica: &mut Held,
-    hub: &NodeIdentity,
-    request: &JoinRequest,
-    exporter: &JoinExporter,
-    hub_addresses: Vec<String>,
-) -> Result<JoinGrant, JoinRefused> {
-    let failed = |error: &dyn std::fmt::Display| JoinRefused::Issue { detail: error.to_string() };
-    if let Some(why) = own_revocation::refuses(replica).map_err(|error| failed(&error))? {
-        return Err(failed(&why));
-    }
-    // This hub must hold all enrolments to know which names are taken.
-    if let Some(why) = catch_up::waits(replica).map_err(|error| failed(&error))? {
-        return Err(failed(&why));
-    }
-    let record = match Token::parse(&request.token) {
-        Ok(token) => join_tokens::load(replica, token.id()).map_err(|error| failed(&error))?,
-        Err(_) => None,
-    };
-    let verified = verify_join(hub, record.as_ref(), request, exporter, now_seconds())?;
-    let facts = facts(replica, &verified, hub_addresses).map_err(|error| failed(&error))?;
-    let Some(mut record) = record else { return Err(JoinRefused::UnknownToken { hub: hub.display_name() }) };
-    let target = verified.target().clone();
-    let region = verified.region().to_owned();
-    let key = verified.node_key();
-    let granted = verified.grant(hub, &mut record, &facts, now_seconds());
-    if let (Err(JoinRefused::AuthorityNotHere { .. }), JoinTarget::Hub { name }) = (&granted, &target) {
-        offline::note_joining(replica, &record, &key, hub_resource(name, &region, &key))
-            .map_err(|error| failed(&error))?;
-    }
-    let (grant, enrolment) = granted?;
-    enrol(replica, hub, &enrolment).map_err(|error| failed(&error))?;
-    // The use is counted after the enrolment is staged. So a crash in between costs the token no use. The
-    // node asks again, and the hub recognises it by its key.
-    join_tokens::store(replica, &record).map_err(|error| failed(&error))?;
-    tracing::info!(target = %grant.target, "a node joined");
-    Ok(grant)
-}
-
-fn facts(replica: &Held, join: &VerifiedJoin, hub_addresses: Vec<String>) -> Result<JoinFacts, StoreError> {
-    let key_enrolled_as = enrolled_as(replica, &join.node_key());
-    let former_enrolled_as = join.former().and_then(|former| enrolled_as(replica, &former));
-    let (site, holder) = match join.target() {
-        JoinTarget::Member { namespace, site, node } => (
-            Document::new(Kind::Site, namespace, site).ok(),
-            Document::new(Kind::Member, namespace, &format!("{site}.{node}")).ok(),
-        ),
-        JoinTarget::Hub { name } => (None, Document::new(Kind::Hub, "", name).ok()),
-    };
-    let site_exists = match site {
-        Some(site) => replica.get(&site)?.is_some(),
-        None => false,
-    };
-    let name_held_by = match holder {
-        // A name is free if its key was revoked.
-        Some(holder) => replica
-            .get(&holder)?
-            .and_then(|view| key_of(&view.resource))
-            .filter(|key| !replica.authority().is_revoked(key)),
-        None => None,
-    };
-    let issuer = offline::issuer(replica, &join.node_key())?;
-    Ok(JoinFacts { site_exists, name_held_by, key_enrolled_as, former_enrolled_as, issuer, hub_addresses })
-}
-
-fn key_of(resource: &Value) -> Option<Author> {
-    resource.pointer("/spec/key")?.as_str()?.parse().ok()
-}
-
-/// Returns the enrolment of a key. Returns `None` if the key was revoked, or if its enrolment no longer
-/// counts.
-fn enrolled_as(replica: &Held, key: &Author) -> Option<JoinTarget> {
-    use driftless_core::authority::Enrolment::{Hub, Site};
-    let authority = replica.authority();
-    let is_nobody = authority.is_revoked(key) || authority.is_disowned(key);
-    let enrolment = authority.enrolments(key).next().filter(|_| !is_nobody)?;
-    Some(match enrolment.clone() {
-        Hub { name } => JoinTarget::Hub { name },
-        Site { namespace, site, node } => JoinTarget::Member { namespace, site, node },
-    })
-}
-
-fn enrol(replica: &mut Held, hub: &NodeIdentity, enrolment: &Enrolment) -> Result<(), WriteError> {
-    let by = hub.principal().to_string();
-    match enrolment {
-        Enrolment::Edge { member, site } => {
-            put(replica, member, &by, None)?;
-            site.iter().try_for_each(|site| put(replica, site, &by, None))
-        }
-        // The signed event arrived together with the issuer certificate.
-        Enrolment::Hub { .. } if !revoke::holds_authority(replica) => Ok(()),
-        Enrolment::Hub { hub } => put(replica, hub, &by, Some(Author(replica.fleet().0))),
-    }
-}
-
-/// Writes a resource that the node itself made, under the name in its metadata.
-pub(crate) fn put(
-    replica: &mut Held,
-    resource: &Value,
-    by: &str,
-    author: Option<Author>,
-) -> Result<(), WriteError> {
-    let text = |pointer| resource.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let kind = text("/kind").parse::<Kind>().expect("resources of our making have a kind");
-    let document = Document::new(kind, text("/metadata/namespace"), text("/metadata/name"))
-        .expect("resources of our making are named well");
-    let mut write = Write::new(document, ChangeRequest::Put(resource.clone()), by, now_ms());
-    write.author = author;
-    replica.write(write).map(|_| ())
 }

@@ -3,37 +3,61 @@
 //! New connections use the renewed certificates. Open connections go on.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use driftless_fleet::clock::now_seconds;
 use driftless_identity::{
-    IdentityError, NodeIdentity, PeerIdentity, https_server_config, write_admin_kubeconfig,
+    ApiCertificate, IdentityError, NodeIdentity, PeerIdentity, https_server_config_with,
+    write_admin_kubeconfig,
 };
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
 
-use super::exchange;
+use super::{exchange, time};
 use crate::Runtime;
 use crate::links::endpoint;
 use crate::options::api_url;
 
 /// Interval at which the certificates are checked.
-const LOOK: Duration = Duration::from_secs(3_600);
+const LOOK: Duration = Duration::from_secs(60);
+/// Pause after an attempt. An edge that finds a hub again ends it early.
+const AGAIN: Duration = Duration::from_secs(3_600);
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Renews this node's certificates when less than a third of their lifetime is left. Also renews them if
-/// other nodes refuse one because of a revocation.
-pub(crate) async fn keep_certificates(runtime: Runtime, data_dir: PathBuf) {
+/// The state of a node's renewals.
+#[derive(Debug)]
+pub(crate) struct Renewals {
+    data_dir: PathBuf,
+    /// Whether an edge lacks what a renewal brings: the time, or its API-only certificate.
+    is_wanted: AtomicBool,
+    /// Lock that a task holds while it replaces the certificates.
+    turn: Mutex<()>,
+}
+
+impl Renewals {
+    pub(crate) fn new(data_dir: &Path, is_wanted: bool) -> Self {
+        Self { data_dir: data_dir.to_owned(), is_wanted: is_wanted.into(), turn: Mutex::default() }
+    }
+}
+
+/// Renews this node's certificates whenever that is due. An edge asks the `given` hubs, if there are any.
+pub(crate) async fn keep_certificates(runtime: Runtime, given: Vec<String>) {
+    let mut is_linked = runtime.time().is_linked.subscribe();
     loop {
-        let identity = runtime.identity();
-        if identity.needs_renewal(now_seconds()) || runtime.refuses_one_of(&identity) {
-            match renew(&runtime, &data_dir).await {
-                Ok(()) => tracing::info!("certificates renewed"),
-                Err(error) => {
-                    tracing::warn!(%error, "certificates were not renewed; trying again in an hour")
-                }
-            }
+        if !runtime.is_renewal_due() {
+            sleep(LOOK).await;
+            continue;
         }
-        tokio::time::sleep(LOOK).await;
+        is_linked.mark_unchanged();
+        if renew(&runtime, &runtime.uplink_addresses(&given).await).await {
+            sleep(AGAIN).await;
+            continue;
+        }
+        let found_hub = async { while is_linked.changed().await.is_ok() && !*is_linked.borrow() {} };
+        // The next attempt follows either way.
+        let _ = timeout(AGAIN, found_hub).await;
     }
 }
 
@@ -60,26 +84,53 @@ pub(crate) fn with_hosts(
     Ok(identity)
 }
 
-async fn renew(runtime: &Runtime, data_dir: &Path) -> Result<(), Failure> {
+/// Renews the certificates, an edge's at the first of these hubs that answers. Returns whether it has.
+pub(crate) async fn renew(runtime: &Runtime, addresses: &[String]) -> bool {
+    let renewed = replace_certificates(runtime, addresses).await;
+    match &renewed {
+        Ok(()) => tracing::info!("certificates renewed"),
+        Err(error) => tracing::warn!(%error, "certificates were not renewed; trying again later"),
+    }
+    renewed.is_ok()
+}
+
+async fn replace_certificates(runtime: &Runtime, addresses: &[String]) -> Result<(), Failure> {
+    let Renewals { data_dir, is_wanted, turn } = runtime.renewals();
     let mut identity = (*runtime.identity()).clone();
+    let mut api = None;
     if identity.is_hub() {
         let hosts = identity.hosts.clone();
         identity.renew_hub(&hosts, now_seconds())?;
     } else {
-        exchange::renew(runtime, &mut identity).await?;
+        let extras = exchange::renew(runtime, addresses, &mut identity).await?;
+        api = extras.api_pem.and_then(|pem| ApiCertificate::from_pem(&identity, &pem));
+        time::correct(identity.issued_at());
+        runtime.time().keep().await;
     }
+    let _turn = turn.lock().await;
     if NodeIdentity::load(data_dir)?.author() != identity.author() {
         return Err("the node has a new key: restart it".into());
     }
     identity.save(data_dir)?;
+    api.map_or(Ok(()), |api| api.save(data_dir))?;
+    let (api, clock) = (ApiCertificate::load(data_dir, &identity)?, &runtime.time().clock);
+    runtime.accept_with(endpoint::Accepting::new(&identity, clock, runtime.ping_every())?);
+    runtime.serve_api_with(https_server_config_with(&identity, api.as_ref(), clock)?);
     write_admin_kubeconfig(data_dir, &identity, &api_url(runtime.api_address()))?;
-    runtime.accept_with(endpoint::Accepting::new(&identity, runtime.ping_every())?);
-    runtime.serve_api_with(https_server_config(&identity)?);
     runtime.set_identity(identity);
+    is_wanted.store(false, Ordering::Relaxed);
     Ok(())
 }
 
 impl Runtime {
+    /// Returns whether less than a third of the certificates' lifetime is left, or the node needs others sooner.
+    pub(crate) fn is_renewal_due(&self) -> bool {
+        let identity = self.identity();
+        identity.needs_renewal(now_seconds())
+            || self.renewals().is_wanted.load(Ordering::Relaxed)
+            || self.refuses_one_of(&identity)
+    }
+
     /// Returns whether other nodes refuse one of the node's certificates, and a renewal would help.
     fn refuses_one_of(&self, identity: &NodeIdentity) -> bool {
         let operator = PeerIdentity::from_connection_certs(&identity.fleet, &identity.operator.chain);

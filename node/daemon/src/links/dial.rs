@@ -10,7 +10,7 @@ use driftless_sync::quic::{self, Side};
 use rustls_pki_types::CertificateDer;
 use tokio::time::timeout;
 
-use super::{HANDSHAKE, UNKNOWN_AUTHORITY};
+use super::{HANDSHAKE, OUT_OF_DATE, UNKNOWN_AUTHORITY};
 
 /// Reason why a node was not reached.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +48,16 @@ impl DialError {
     pub(crate) fn is_other_fleet(&self) -> bool {
         let Self::Connection(quinn::ConnectionError::TransportError(error)) = self else { return false };
         error.code == quinn::TransportErrorCode::crypto(UNKNOWN_AUTHORITY)
+    }
+
+    /// Returns whether one side found the other's certificate expired, or not valid yet.
+    pub(crate) fn is_out_of_date(&self) -> bool {
+        let code = match self {
+            Self::Connection(quinn::ConnectionError::TransportError(error)) => error.code,
+            Self::Connection(quinn::ConnectionError::ConnectionClosed(close)) => close.error_code,
+            _ => return false,
+        };
+        code == quinn::TransportErrorCode::crypto(OUT_OF_DATE)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_core::ids::Boot;
-use driftless_identity::{NodeIdentity, quic_server_config};
+use driftless_identity::{NodeIdentity, TlsClock, quic_server_config_with};
 use driftless_sync::quic::{self, Side};
 use quinn::{Connecting, ConnectionError, Incoming};
 
@@ -28,9 +28,13 @@ pub(crate) struct Accepting {
 }
 
 impl Accepting {
-    pub(crate) fn new(identity: &NodeIdentity, ping_every: Duration) -> Result<Self, DaemonError> {
+    pub(crate) fn new(
+        identity: &NodeIdentity,
+        clock: &TlsClock,
+        ping_every: Duration,
+    ) -> Result<Self, DaemonError> {
         let transport = || quic::transport(Side::Accepted, ping_every);
-        let mut usual = quic::server_config(quic_server_config(identity)?)?;
+        let mut usual = quic::server_config(quic_server_config_with(identity, clock)?)?;
         usual.transport_config(Arc::new(transport()));
         let (mut crowded, mut unsegmented) = (usual.clone(), transport());
         unsegmented.enable_segmentation_offload(false);

@@ -52,8 +52,12 @@ struct Link {
 /// Reads presence from the engine for as long as the node runs.
 pub(crate) async fn watch(runtime: Runtime) {
     loop {
-        let Ok(presences) = runtime.owner.read_async(Presences::of).await else { return };
+        let read = runtime.owner.read_async(|node| (Presences::of(node), node.engine.site_has_uplink()));
+        let Ok((presences, is_linked)) = read.await else { return };
         runtime.set_presences(presences);
+        if runtime.local().site.is_some() {
+            runtime.note_link(is_linked).await;
+        }
         tokio::time::sleep(LOOK).await;
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
-use driftless_identity::{ALPN_SYNC, Role, quic_client_config};
+use driftless_identity::{ALPN_SYNC, Role, quic_client_config_with};
 use driftless_sync::proto::SessionId;
 use driftless_sync::quic::Side;
 use serde_json::Value;
@@ -22,8 +22,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Backoff, KnownHub, SETTLED};
+use super::{Backoff, DialError, KnownHub, SETTLED};
 use crate::Runtime;
+use crate::enrolment::renewal;
 
 /// First and longest pause between two attempts to move to the own region.
 const HOMEWARD: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
@@ -143,7 +144,7 @@ pub(crate) async fn ask_around(runtime: Runtime, given: Vec<String>) {
 }
 
 async fn ask(runtime: &Runtime, address: &str) -> Result<(), String> {
-    let connection = Uplink::dial(runtime, address).await?;
+    let connection = Uplink::dial(runtime, address).await.map_err(|error| error.to_string())?;
     let hub =
         super::dial::peer_of(&connection, &runtime.identity().fleet).map_err(|error| error.to_string())?;
     if runtime.is_connected(Some(hub.key)).await {
@@ -172,29 +173,58 @@ async fn stand_by(runtime: &Runtime) {
 }
 
 /// Dials the addresses in order until a session is live.
+///
+/// If a hub and this edge disagree about a certificate's time, a renewal mends the certificate or the edge's clock. But
+/// the hub's clock may be the wrong one. So an edge that sees no need of a renewal tries all other hubs first.
 async fn first_live(
     runtime: &Runtime,
     addresses: Vec<String>,
     failures: &mut BTreeSet<String>,
 ) -> Result<Uplink, NoUplink> {
     let mut why = NoUplink::Unanswered;
+    let mut disagreeing = vec![];
     for address in addresses {
-        let begun = match Uplink::dial(runtime, &address).await {
+        let (error, closed) = match Uplink::dial(runtime, &address).await {
             Ok(connection) => {
                 why = NoUplink::Refused;
-                Uplink::begin(runtime, &address, connection).await
+                match Uplink::begin(runtime, &address, connection.clone()).await {
+                    Ok(uplink) => return Ok(uplink),
+                    Err(error) => (error, connection.close_reason().map(DialError::from)),
+                }
             }
-            Err(error) => Err(error),
+            Err(error) => (error.to_string(), Some(error)),
         };
-        match begun {
-            Ok(uplink) => return Ok(uplink),
-            Err(error) if failures.insert(error.clone()) => {
-                tracing::warn!(address, error, "no uplink there; trying the next address");
+        if failures.insert(error.clone()) {
+            tracing::warn!(address, error, "no uplink there; trying the next address");
+        } else {
+            tracing::debug!(address, error, "no uplink there; trying the next address");
+        }
+        if closed.is_some_and(|closed| closed.is_out_of_date()) {
+            why = NoUplink::Refused;
+            if !runtime.is_renewal_due() {
+                disagreeing.push(address);
+            } else if let Some(uplink) = after_renewal(runtime, address).await {
+                return Ok(uplink);
             }
-            Err(error) => tracing::debug!(address, error, "no uplink there; trying the next address"),
+        }
+    }
+    for address in disagreeing {
+        if let Some(uplink) = after_renewal(runtime, address).await {
+            return Ok(uplink);
         }
     }
     Err(why)
+}
+
+async fn after_renewal(runtime: &Runtime, address: String) -> Option<Uplink> {
+    // The future is boxed, as it is large and rare.
+    if !Box::pin(renewal::renew(runtime, std::slice::from_ref(&address))).await {
+        return None;
+    }
+    let opened = Uplink::open(runtime, &address).await;
+    opened
+        .inspect_err(|error| tracing::warn!(address, error, "no uplink there, despite new certificates"))
+        .ok()
 }
 
 /// Keeps the uplink until it ends, or until another node of the site has one. Moves to the own region when
@@ -256,14 +286,13 @@ async fn homeward(
 impl Uplink {
     /// Opens a session, and waits until it is live. The error gives the reason.
     async fn open(runtime: &Runtime, address: &str) -> Result<Self, String> {
-        Self::begin(runtime, address, Self::dial(runtime, address).await?).await
+        let connection = Self::dial(runtime, address).await.map_err(|error| error.to_string())?;
+        Self::begin(runtime, address, connection).await
     }
 
-    async fn dial(runtime: &Runtime, address: &str) -> Result<quinn::Connection, String> {
-        let tls = quic_client_config(&runtime.identity(), ALPN_SYNC).map_err(|error| error.to_string())?;
-        super::dial::dial(runtime.endpoint(), address, tls, runtime.ping_every())
-            .await
-            .map_err(|error| error.to_string())
+    async fn dial(runtime: &Runtime, address: &str) -> Result<quinn::Connection, DialError> {
+        let tls = quic_client_config_with(&runtime.identity(), ALPN_SYNC, &runtime.time().clock)?;
+        super::dial::dial(runtime.endpoint(), address, tls, runtime.ping_every()).await
     }
 
     async fn begin(runtime: &Runtime, address: &str, connection: quinn::Connection) -> Result<Self, String> {
@@ -367,8 +396,8 @@ fn order(own: &Author, hub: &str) -> [u8; 8] {
 
 impl Runtime {
     /// Returns the addresses for an edge's uplink, best first.
-    pub(crate) async fn uplink_addresses(&self) -> Vec<String> {
-        self.uplinks(&[], None).await
+    pub(crate) async fn uplink_addresses(&self, given: &[String]) -> Vec<String> {
+        self.uplinks(given, None).await
     }
 
     async fn uplinks(&self, given: &[String], avoid: Option<&Avoid>) -> Vec<String> {

@@ -7,7 +7,7 @@ use driftless_identity::hub_status_resource;
 use serde_json::json;
 
 use crate::credentials::hub_status::with_access;
-use crate::enrolment::exchange;
+use crate::enrolment::admission;
 use crate::options::api_url;
 use crate::{Runtime, entries};
 
@@ -31,7 +31,7 @@ pub(super) async fn describe_hub(runtime: Runtime, name: String) {
             .write_async(move |node| {
                 let name = resource["metadata"]["name"].as_str().unwrap_or_default();
                 let resource = with_access(&node.replica, name, resource.clone())?;
-                exchange::put(&mut node.replica, &resource, &by, None)
+                admission::put(&mut node.replica, &resource, &by, None)
             })
             .await;
         match written {

@@ -109,9 +109,9 @@ async fn nothing_is_kept_in_a_fleet_while_one_of_its_hubs_does_not_know_entries(
     let enrolment = hub_resource("hub-old", "default", &old);
     let fleet = Author(hub.runtime().identity().fleet.0);
     let enrolled = hub.runtime().owner.write_async(move |node| {
-        enrolment::exchange::put(&mut node.replica, &enrolment, "ann", Some(fleet))?;
+        enrolment::admission::put(&mut node.replica, &enrolment, "ann", Some(fleet))?;
         let status = hub_status_resource("hub-old", &[], "", "0.1.0");
-        enrolment::exchange::put(&mut node.replica, &status, "ann", Some(fleet))
+        enrolment::admission::put(&mut node.replica, &status, "ann", Some(fleet))
     });
     enrolled.await.unwrap().unwrap();
     for (node, store) in [(&hub, &office), (&edge, &shop)] {

@@ -17,7 +17,7 @@ const PING_EVERY: Duration = Duration::from_millis(200);
 /// Starts a run of the node, with a new boot and its existing key.
 fn run(identity: &NodeIdentity, boot: u8, address: SocketAddr) -> Endpoint {
     let socket = UdpSocket::bind(address).unwrap();
-    let accepting = endpoint::Accepting::new(identity, PING_EVERY).unwrap();
+    let accepting = endpoint::Accepting::new(identity, &Default::default(), PING_EVERY).unwrap();
     endpoint::open(identity, Boot::of_hub([boot; 16]), &accepting, socket, address).unwrap()
 }
 

@@ -4,7 +4,7 @@ use driftless_core::ids::{Author, FleetId};
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use super::BACKDATED;
+use super::{API_NAME_SUFFIX, BACKDATED};
 use crate::caller::Caller;
 use crate::key::{self, SIGNATURE_BYTES};
 use crate::principal::{ParsePrincipalError, Principal};
@@ -194,8 +194,21 @@ fn check_signature(
 
 /// Returns whether a certificate names a site's node. Checks no signature, as TLS has done so.
 pub fn is_edge(certificate: &CertificateDer<'_>) -> bool {
-    let said = parse(certificate).and_then(|certificate| spiffe_id(&certificate));
-    said.is_ok_and(|(_, principal)| matches!(principal, Principal::Node { .. }))
+    let Ok(certificate) = parse(certificate) else { return false };
+    let is_of_api = |name: &GeneralName<'_>| matches!(name, GeneralName::DNSName(name) if name.ends_with(API_NAME_SUFFIX));
+    let names = certificate.subject_alternative_name().ok().flatten();
+    spiffe_id(&certificate).is_ok_and(|(_, principal)| matches!(principal, Principal::Node { .. }))
+        || names.is_some_and(|names| names.value.general_names.iter().any(is_of_api))
+}
+
+/// Returns the time at which a certificate says that it was issued, in Unix seconds.
+pub(crate) fn issued_at(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let not_before = seconds(parse(certificate).ok()?.validity().not_before.timestamp());
+    Some(not_before.saturating_add(BACKDATED.as_secs()))
+}
+
+pub(super) fn key_of(certificate: &CertificateDer<'_>) -> Option<Author> {
+    public_key(&parse(certificate).ok()?).ok().map(Author)
 }
 
 fn principal(fleet: &FleetId, certificate: &X509Certificate<'_>) -> Result<Principal, PeerIdentityError> {

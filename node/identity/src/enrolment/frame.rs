@@ -2,12 +2,13 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::hub_side::{JoinGrant, JoinRefused, JoinRequest};
 use super::rekey::RetireRequest;
 use super::renewal::{RenewalGrant, RenewalRequest};
 
-/// Maximum length of a frame without its length field, in bytes. Two chains, a root and addresses take 6 KiB.
+/// Maximum length of a frame without its length field, in bytes. Three chains, a root and addresses take 8 KiB.
 pub const JOIN_FRAME_BYTES_MAX: usize = 64 * 1_024;
 /// Size of a frame's length field, in bytes.
 const LENGTH_BYTES: usize = 4;
@@ -36,6 +37,38 @@ pub enum JoinReply {
     Retired,
     /// The hub refused the request, for this reason.
     Refused(JoinRefused),
+}
+
+/// Further fields of a grant or a renewal. Older hubs send none, and older nodes pass over them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct GrantExtras {
+    /// An edge's API-only certificate and its issuer's, in PEM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_pem: Option<String>,
+    /// What the person who set the node up should know.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+impl GrantExtras {
+    /// Encodes a reply as a frame, with these fields beside its own.
+    pub fn to_frame(&self, reply: &JoinReply) -> Vec<u8> {
+        let mut reply = json!(reply);
+        let grant = reply.as_object_mut().and_then(|reply| reply.values_mut().next()?.as_object_mut());
+        if let (Some(grant), Value::Object(extras)) = (grant, json!(self)) {
+            grant.extend(extras);
+        }
+        to_frame(&reply)
+    }
+
+    /// Decodes these fields from the whole frame of a reply.
+    pub fn from_frame(frame: &[u8]) -> Result<Self, JoinFrameError> {
+        let reply: Value = from_frame(frame)?;
+        let Some(grant) = reply.get("granted").or(reply.get("renewed")) else { return Ok(Self::default()) };
+        Self::deserialize(grant).map_err(|error| JoinFrameError::Content(error.to_string()))
+    }
 }
 
 /// Error of reading a frame of enrolment. The stream is of no further use; nothing was changed.

@@ -68,6 +68,11 @@ impl JoiningNode {
         JoinRequest::new(token, keys, node, site, exporter)
     }
 
+    /// Keeps the API-only certificate that came with a grant. [`crate::ApiCertificate::load`] checks it.
+    pub fn keep_api_certificate(&self, pem: &str) -> Result<(), IdentityError> {
+        self.directory.write_api_chain(pem)
+    }
+
     /// Checks all of the hub's grant for `request`, and takes it. The identity is durable when this returns.
     ///
     /// `hosts` are the names and addresses under which a new hub's API will be called. Edges do not use them.

@@ -67,6 +67,58 @@ fn expired_certificates_are_refused_both_ways() {
 }
 
 #[test]
+fn a_site_takes_what_was_good_when_it_last_heard_a_hub() {
+    let began = now() - 400 * DAY;
+    let mut fleet = Fleet::start(began);
+    let (one, other) = (fleet.enrol_edge("store-1", "a", began), fleet.enrol_edge("store-1", "b", began));
+    let clock = TlsClock::default();
+    let connects = |server: &NodeIdentity| {
+        let client = quic_client_config_with(&one, ALPN_SYNC, &clock).unwrap();
+        handshake(client, quic_server_config_with(server, &clock).unwrap()).is_ok()
+    };
+    for (heard, is_good) in
+        [(0, false), (began - DAY, false), (began + 89 * DAY, true), (began + 91 * DAY, false)]
+    {
+        clock.set_hub_heard(heard);
+        assert_eq!(connects(&other), is_good, "{heard}");
+        assert!(!connects(&fleet.hub), "a hub renews its own certificate");
+    }
+    handshake(join_client_config(&one.fleet).unwrap(), quic_server_config(&fleet.hub).unwrap()).unwrap();
+}
+
+#[test]
+fn the_certificate_for_the_api_serves_its_one_name_and_no_peer() {
+    let began = now() - 400 * DAY;
+    let mut fleet = Fleet::start(began);
+    let (edge, other) = (fleet.enrol_edge("store-1", "a", began), fleet.enrol_edge("store-1", "b", began));
+    let issue =
+        |node, key| ApiCertificate::issue(&fleet.hub, ("default", "store-1", node), key, began).unwrap();
+    assert!(ApiCertificate::from_pem(&edge, &issue("b", edge.author())).is_none());
+    assert!(ApiCertificate::from_pem(&edge, &issue("a", other.author())).is_none());
+    let api = ApiCertificate::from_pem(&edge, &issue("a", edge.author())).unwrap();
+    let connects = |host| {
+        let server = https_server_config_with(&edge, Some(&api), &TlsClock::default()).unwrap();
+        handshake_with(https_client_config(&edge.root_pem(), None).unwrap(), server, host).is_ok()
+    };
+    assert!(connects("a.store-1.default.edge.driftless.invalid") && is_edge(&api.chain[0]));
+    assert!(!connects("localhost") && !connects("b.store-1.default.edge.driftless.invalid"));
+    fleet.hub.renew_hub(&[], now()).unwrap();
+    let posing = NodeIdentity { chain: api.chain.clone(), ..edge.clone() };
+    assert!(sync(&posing, &fleet.hub).is_err() && sync(&fleet.hub, &posing).is_err());
+}
+
+#[test]
+fn further_fields_of_a_grant_pass_older_nodes_and_may_be_missing() {
+    let grant =
+        RenewalGrant { chain_pem: "a".to_owned(), operator_pem: "b".to_owned(), hub_addresses: vec![] };
+    let reply = JoinReply::Renewed(Box::new(grant));
+    let extras = GrantExtras { api_pem: Some("c".to_owned()), warning: None };
+    assert_eq!(JoinReply::from_frame(&extras.to_frame(&reply)), Ok(reply.clone()));
+    assert_eq!(GrantExtras::from_frame(&extras.to_frame(&reply)), Ok(extras));
+    assert_eq!(GrantExtras::from_frame(&reply.to_frame()), Ok(GrantExtras::default()));
+}
+
+#[test]
 fn certificates_of_the_future_are_refused() {
     let soon = now() + DAY;
     let now = now();

@@ -22,6 +22,8 @@ use crate::edge::command::{self, CommandError, Keep, Order};
 
 /// Default time limit of a command.
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of characters of a failed command's output that hubs get.
+const REPORTED_CHARS_MAX: usize = 400;
 
 /// A command to run when the configuration has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,16 +74,17 @@ impl Hook {
 
     /// Runs the command for a configuration, and waits for it.
     pub async fn run(&self, dir: Option<&Path>, config_hash: &str) -> Result<(), HookError> {
-        self.run_in_turn(None, dir, config_hash).await
+        self.run_in_turn(None, dir, config_hash, &mut String::new()).await
     }
 
     /// Runs the command for a configuration, and waits for it. With a `turn`, the command holds the lock
-    /// file.
+    /// file. `printed` gets the end of a failed command's output.
     pub(in crate::edge) async fn run_in_turn(
         &self,
         turn: Option<&Turn>,
         dir: Option<&Path>,
         config_hash: &str,
+        printed: &mut String,
     ) -> Result<(), HookError> {
         let stdin = turn.map(Turn::stdin).transpose().map_err(CommandError::Io)?;
         let environment = environment(dir, config_hash);
@@ -103,11 +106,18 @@ impl Hook {
             Err(error) => {
                 let stdout = String::from_utf8_lossy(&finished.stdout);
                 let stdout = stdout.trim();
+                *printed = end_of(if stderr.trim().is_empty() { stdout } else { stderr.trim() });
                 tracing::warn!(config_hash, stdout, stderr, %error, "the configuration was not taken up")
             }
         }
         outcome
     }
+}
+
+/// Returns the end of an output as one line without control characters.
+fn end_of(output: &str) -> String {
+    let skipped = output.chars().count().saturating_sub(REPORTED_CHARS_MAX);
+    output.chars().skip(skipped).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Returns the variables that tell a command of its configuration.

@@ -149,15 +149,16 @@ impl Host {
         })
         .await?;
         let Some(hook) = &self.hook else { return Ok(()) };
-        let outcome =
-            hook.run_in_turn(turn.as_ref(), self.folder.as_ref().map(Folder::dir), goal.hash()).await;
+        let (dir, mut printed) = (self.folder.as_ref().map(Folder::dir), String::new());
+        let outcome = hook.run_in_turn(turn.as_ref(), dir, goal.hash(), &mut printed).await;
         *report = Some(hook::report(goal.hash(), &outcome));
         self.with_files(|folder| {
             folder.accept();
             Ok(())
         })
         .await?;
-        outcome.map_err(|error| Refusal(error.reason(), error.to_string()))
+        let end = if printed.is_empty() { printed } else { format!(", and ends with: {printed}") };
+        outcome.map_err(|error| Refusal(error.reason(), format!("{error}{end}")))
     }
 
     /// Gives the folder the files of the active configuration, or those from before the first one.

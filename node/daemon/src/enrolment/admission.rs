@@ -1,0 +1,242 @@
+//! A hub's side of enrolment: it admits nodes and renews their certificates.
+//!
+//! The rules are in [`driftless_identity`]. This module reads the facts for them from the replica. The hub makes each
+//! grant durable before it answers.
+
+use driftless_core::ids::Author;
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::{ChangeRequest, Write, WriteError};
+use driftless_core::store::StoreError;
+use driftless_fleet::clock::{now_ms, now_seconds};
+use driftless_fleet::held::Held;
+use driftless_fleet::{catch_up, own_revocation};
+use driftless_identity::{
+    ApiCertificate, Enrolment, GrantExtras, JoinAsk, JoinExporter, JoinFacts, JoinGrant, JoinRefused,
+    JoinReply, JoinRequest, JoinTarget, NodeIdentity, RenewalGrant, RenewalRequest, Token, TokenPurpose,
+    VerifiedJoin, grant_renewal, hub_resource, verify_join,
+};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::exchange::{ATTEMPT, ExchangeError, FRAME_BYTES_MAX, exporter};
+use super::second_machine::Existing;
+use crate::Runtime;
+use crate::authority::{offline, revoke};
+use crate::credentials::join_tokens;
+
+/// Answers one request on an accepted connection.
+pub(crate) async fn serve(runtime: &Runtime, connection: quinn::Connection) {
+    let served = timeout(ATTEMPT, answer(runtime, &connection)).await;
+    match served {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::info!(%error, peer = %connection.remote_address(), "a join broke off"),
+        Err(_) => tracing::info!(peer = %connection.remote_address(), "a join took too long"),
+    }
+}
+
+async fn answer(runtime: &Runtime, connection: &quinn::Connection) -> Result<(), ExchangeError> {
+    let (mut send, mut receive) = connection.accept_bi().await?;
+    let frame = receive.read_to_end(FRAME_BYTES_MAX).await?;
+    let exporter = exporter(connection)?;
+    let mut extras = GrantExtras::default();
+    let reply = match JoinAsk::from_frame(&frame) {
+        Ok(JoinAsk::Join(request)) => match runtime.admit(request, exporter).await {
+            Ok((grant, more)) => {
+                extras = more;
+                JoinReply::Granted(Box::new(grant))
+            }
+            Err(refused) => {
+                tracing::warn!(%refused, peer = %connection.remote_address(), "a node may not join");
+                JoinReply::Refused(refused)
+            }
+        },
+        Ok(JoinAsk::Renew(request)) => match runtime.reissue(request, exporter).await {
+            Ok((grant, more)) => {
+                extras = more;
+                JoinReply::Renewed(Box::new(grant))
+            }
+            Err(refused) => JoinReply::Refused(refused),
+        },
+        Ok(JoinAsk::Retire(request)) => match runtime.retire_for(request, &exporter).await {
+            Ok(()) => JoinReply::Retired,
+            Err(refused) => JoinReply::Refused(refused),
+        },
+        Err(error) => JoinReply::Refused(JoinRefused::Malformed { detail: error.to_string() }),
+    };
+    send.write_all(&extras.to_frame(&reply)).await?;
+    // The peer closes the connection when it has the answer. If the peer is gone, the result does not matter.
+    let _ = send.finish();
+    let _ = send.stopped().await;
+    Ok(())
+}
+
+impl Runtime {
+    /// Verifies a request, enrols the node, and returns the grant once all of it is durable.
+    async fn admit(
+        &self,
+        request: JoinRequest,
+        exporter: JoinExporter,
+    ) -> Result<(JoinGrant, GrantExtras), JoinRefused> {
+        let hub = self.identity();
+        let addresses = self.hub_addresses().await;
+        let granted = self
+            .owner
+            .write_async(move |node| admit(&mut node.replica, &hub, &request, &exporter, addresses))
+            .await;
+        granted.unwrap_or_else(|stopped| Err(JoinRefused::Issue { detail: stopped.to_string() }))
+    }
+
+    /// Issues new certificates to an enrolled node.
+    async fn reissue(
+        &self,
+        request: RenewalRequest,
+        exporter: JoinExporter,
+    ) -> Result<(RenewalGrant, GrantExtras), JoinRefused> {
+        let key = request.node_key;
+        let known = self.owner.read_async(move |node| enrolled_as(&node.replica, &key)).await;
+        let known = known.map_err(|stopped| JoinRefused::Issue { detail: stopped.to_string() })?;
+        let addresses = self.hub_addresses().await;
+        let hub = self.identity();
+        let grant = grant_renewal(&hub, &request, &exporter, known.as_ref(), &addresses, now_seconds())?;
+        Ok((grant, extras_for(&hub, known.as_ref(), key)?))
+    }
+}
+
+fn extras_for(
+    hub: &NodeIdentity,
+    target: Option<&JoinTarget>,
+    key: Author,
+) -> Result<GrantExtras, JoinRefused> {
+    let mut extras = GrantExtras::default();
+    if let Some(JoinTarget::Member { namespace, site, node }) = target {
+        extras.api_pem = Some(ApiCertificate::issue(hub, (namespace, site, node), key, now_seconds())?);
+    }
+    Ok(extras)
+}
+
+fn admit(
+    replica: &mut Held,
+    hub: &NodeIdentity,
+    request: &JoinRequest,
+    exporter: &JoinExporter,
+    hub_addresses: Vec<String>,
+) -> Result<(JoinGrant, GrantExtras), JoinRefused> {
+    let failed = |error: &dyn std::fmt::Display| JoinRefused::Issue { detail: error.to_string() };
+    if let Some(why) = own_revocation::refuses(replica).map_err(|error| failed(&error))? {
+        return Err(failed(&why));
+    }
+    // This hub must hold all enrolments to know which names are taken.
+    if let Some(why) = catch_up::waits(replica).map_err(|error| failed(&error))? {
+        return Err(failed(&why));
+    }
+    let record = match Token::parse(&request.token) {
+        Ok(token) => join_tokens::load(replica, token.id()).map_err(|error| failed(&error))?,
+        Err(_) => None,
+    };
+    let verified = verify_join(hub, record.as_ref(), request, exporter, now_seconds())?;
+    let facts = facts(replica, &verified, hub_addresses).map_err(|error| failed(&error))?;
+    let Some(mut record) = record else { return Err(JoinRefused::UnknownToken { hub: hub.display_name() }) };
+    let target = verified.target().clone();
+    let region = verified.region().to_owned();
+    let key = verified.node_key();
+    let existing = match (&target, &record.spec().purpose) {
+        // A new key is no further machine.
+        (JoinTarget::Member { namespace, site, node }, TokenPurpose::Edge { labels, .. })
+            if verified.former().is_none() =>
+        {
+            // Later uses of the token must not undo what operators changed since.
+            let labels = if record.uses_left() == record.spec().uses { labels } else { &Default::default() };
+            Existing::at(replica, (namespace, site, Some(node)), labels).map_err(|error| failed(&error))?
+        }
+        _ => None,
+    };
+    let granted = verified.grant(hub, &mut record, &facts, now_seconds());
+    if let (Err(JoinRefused::AuthorityNotHere { .. }), JoinTarget::Hub { name }) = (&granted, &target) {
+        offline::note_joining(replica, &record, &key, hub_resource(name, &region, &key))
+            .map_err(|error| failed(&error))?;
+    }
+    let (grant, enrolment) = granted?;
+    let mut extras = extras_for(hub, Some(&target), key)?;
+    enrol(replica, hub, &enrolment).map_err(|error| failed(&error))?;
+    if let Some(existing) = existing {
+        existing.label(replica, &hub.principal().to_string()).map_err(|error| failed(&error))?;
+        extras.warning = existing.warning().inspect(|warning| tracing::warn!(%target, "{warning}"));
+    }
+    // The use is counted after the enrolment is staged. So a crash in between costs the token no use. The
+    // node asks again, and the hub recognises it by its key.
+    join_tokens::store(replica, &record).map_err(|error| failed(&error))?;
+    tracing::info!(target = %grant.target, "a node joined");
+    Ok((grant, extras))
+}
+
+fn facts(replica: &Held, join: &VerifiedJoin, hub_addresses: Vec<String>) -> Result<JoinFacts, StoreError> {
+    let key_enrolled_as = enrolled_as(replica, &join.node_key());
+    let former_enrolled_as = join.former().and_then(|former| enrolled_as(replica, &former));
+    let (site, holder) = match join.target() {
+        JoinTarget::Member { namespace, site, node } => (
+            Document::new(Kind::Site, namespace, site).ok(),
+            Document::new(Kind::Member, namespace, &format!("{site}.{node}")).ok(),
+        ),
+        JoinTarget::Hub { name } => (None, Document::new(Kind::Hub, "", name).ok()),
+    };
+    let site_exists = match site {
+        Some(site) => replica.get(&site)?.is_some(),
+        None => false,
+    };
+    let name_held_by = match holder {
+        // A name is free if its key was revoked.
+        Some(holder) => replica
+            .get(&holder)?
+            .and_then(|view| key_of(&view.resource))
+            .filter(|key| !replica.authority().is_revoked(key)),
+        None => None,
+    };
+    let issuer = offline::issuer(replica, &join.node_key())?;
+    Ok(JoinFacts { site_exists, name_held_by, key_enrolled_as, former_enrolled_as, issuer, hub_addresses })
+}
+
+fn key_of(resource: &Value) -> Option<Author> {
+    resource.pointer("/spec/key")?.as_str()?.parse().ok()
+}
+
+/// Returns the enrolment of a key. Returns `None` if the key was revoked, or if its enrolment no longer
+/// counts.
+fn enrolled_as(replica: &Held, key: &Author) -> Option<JoinTarget> {
+    use driftless_core::authority::Enrolment::{Hub, Site};
+    let authority = replica.authority();
+    let is_nobody = authority.is_revoked(key) || authority.is_disowned(key);
+    let enrolment = authority.enrolments(key).next().filter(|_| !is_nobody)?;
+    Some(match enrolment.clone() {
+        Hub { name } => JoinTarget::Hub { name },
+        Site { namespace, site, node } => JoinTarget::Member { namespace, site, node },
+    })
+}
+
+fn enrol(replica: &mut Held, hub: &NodeIdentity, enrolment: &Enrolment) -> Result<(), WriteError> {
+    let by = hub.principal().to_string();
+    match enrolment {
+        Enrolment::Edge { member, site } => {
+            put(replica, member, &by, None)?;
+            site.iter().try_for_each(|site| put(replica, site, &by, None))
+        }
+        // The signed event arrived together with the issuer certificate.
+        Enrolment::Hub { .. } if !revoke::holds_authority(replica) => Ok(()),
+        Enrolment::Hub { hub } => put(replica, hub, &by, Some(Author(replica.fleet().0))),
+    }
+}
+
+/// Writes a resource that the node itself made, under the name in its metadata.
+pub(crate) fn put(
+    replica: &mut Held,
+    resource: &Value,
+    by: &str,
+    author: Option<Author>,
+) -> Result<(), WriteError> {
+    let text = |pointer| resource.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+    let kind = text("/kind").parse::<Kind>().expect("resources of our making have a kind");
+    let document = Document::new(kind, text("/metadata/namespace"), text("/metadata/name"))
+        .expect("resources of our making are named well");
+    let mut write = Write::new(document, ChangeRequest::Put(resource.clone()), by, now_ms());
+    write.author = author;
+    replica.write(write).map(|_| ())
+}

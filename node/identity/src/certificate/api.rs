@@ -1,0 +1,82 @@
+//! An edge's certificate for its API alone, which outlasts any absence from its hubs.
+//!
+//! It serves only as a server's certificate, and has no SPIFFE id. So no node takes its holder for a peer. Its one name
+//! is the node's own, so a stolen key cannot pose as another node's API.
+
+use std::path::Path;
+
+use driftless_core::ids::Author;
+use rcgen::{ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::{CertificateDer, ServerName};
+
+use super::{
+    API_NAME_SUFFIX, ISSUER_LIFETIME, IssueError, common_params, peer, pem, root_store, serial, signed_by_hub,
+};
+use crate::directory::{Directory, IdentityError};
+use crate::tls::{provider, unix_time};
+use crate::{NodeIdentity, Role};
+
+/// An edge's API-only certificate and its issuer's. The key is the node's.
+#[derive(Debug, Clone)]
+pub struct ApiCertificate {
+    pub(crate) name: String,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+}
+
+impl ApiCertificate {
+    /// Issues the certificate of a site's node for ten years, in PEM.
+    pub fn issue(
+        hub: &NodeIdentity,
+        (namespace, site, node): (&str, &str, &str),
+        key: Author,
+        now: u64,
+    ) -> Result<String, IssueError> {
+        let name = name_of(namespace, site, node);
+        let mut params = common_params(node, now, ISSUER_LIFETIME)?;
+        // A client whose clock is behind may take it for as long as it takes the issuer.
+        params.not_before = rcgen::date_time_ymd(1970, 1, 2);
+        params.serial_number = Some(serial(&name, &key.0, now));
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.subject_alt_names = vec![SanType::DnsName(name.try_into()?)];
+        let certificate = signed_by_hub(&hub.issuing_hub()?, &params, key, now)?;
+        Ok(pem::encode_certificates(&[certificate, hub.chain[1].clone()]))
+    }
+
+    /// Reads a certificate. Returns `None` unless a hub of the fleet made it for this node's key and name.
+    pub fn from_pem(node: &NodeIdentity, text: &str) -> Option<Self> {
+        let Role::Edge { namespace, site, node: own, .. } = &node.role else { return None };
+        let name = name_of(namespace, site, own);
+        let chain = pem::decode_certificates(text).ok()?;
+        let (leaf, issuer) = chain.split_first()?;
+        let parsed = ParsedCertificate::try_from(leaf).ok()?;
+        let issued = unix_time(node.issued_at().max(peer::issued_at(issuer.first()?)?));
+        let algorithms = provider().signature_verification_algorithms.all;
+        let roots = root_store(&node.fleet);
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, issuer, issued, algorithms).ok()?;
+        verify_server_name(&parsed, &ServerName::try_from(name.as_str()).ok()?).ok()?;
+        (peer::key_of(leaf)? == node.author()).then_some(Self { name, chain })
+    }
+
+    /// Loads the certificate in `dir/identity`. The next renewal replaces one that is missing or unfit.
+    pub fn load(dir: &Path, node: &NodeIdentity) -> Result<Option<Self>, IdentityError> {
+        Ok(Directory::open(dir).read_api_chain()?.and_then(|text| Self::from_pem(node, &text)))
+    }
+
+    /// Writes the certificate to `dir/identity`, durably.
+    pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
+        Directory::open(dir).write_api_chain(&pem::encode_certificates(&self.chain))
+    }
+
+    /// Returns the name by which clients ask for this certificate.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+fn name_of(namespace: &str, site: &str, node: &str) -> String {
+    format!("{node}.{site}.{namespace}{API_NAME_SUFFIX}")
+}
