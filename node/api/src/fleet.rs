@@ -1,6 +1,7 @@
 //! Sites, and their desired and active configurations.
 
 pub(crate) mod listing;
+pub(crate) mod masks;
 pub(crate) mod presence;
 pub(crate) mod profile_status;
 pub(crate) mod pulse;

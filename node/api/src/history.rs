@@ -10,22 +10,30 @@ pub(crate) mod conflicts;
 pub(crate) mod provenance;
 pub(crate) mod revert;
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::{Extension, Path, State};
-use driftless_core::document::{Effect, is_of_nodes};
+use driftless_core::document::{DocumentState, Effect, is_of_nodes};
 use driftless_core::event::{Event, Operation};
+use driftless_core::ids::EventId;
 use driftless_core::name::Document;
-use driftless_core::replica::{HistoryEntry, whole_writes};
+use driftless_core::replica::{HistoryEntry, before, whole_writes};
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use super::http::status_error::{StatusError, named};
-use super::kubernetes::resource_version::Versions;
+use super::kubernetes::resource_version::{LAST_APPLIED, Versions};
 use super::propagation::trace::{node_of, void};
 use super::{Api, Caller};
 use crate::documents::readable;
+use crate::threads::blocking;
+
+/// Number of the newest merges whose losers a history names. Each costs a pass over the history.
+const MERGES_MAX: usize = 32;
 
 type Answer = Result<Json<Value>, StatusError>;
 
@@ -50,19 +58,52 @@ pub(crate) async fn namespaced(
 async fn history(api: &Api, document: Document) -> Answer {
     let asked = document.clone();
     let entries = api.read(move |held| {
-        let history = whole_writes(held.history(&asked)?);
-        Ok(history.into_iter().map(|entry| Row::of(held, entry)).collect::<Vec<Row>>())
+        let (history, state) = (held.history(&asked)?, held.attributed_state(&asked)?);
+        let rows: Vec<Row> =
+            whole_writes(history.clone()).into_iter().map(|entry| Row::of(held, entry)).collect();
+        Ok((rows, history, state))
     });
-    let entries = entries.await?.map_err(|error: StoreError| StatusError::internal(error))?;
+    let (entries, history, state) =
+        entries.await?.map_err(|error: StoreError| StatusError::internal(error))?;
     if entries.is_empty() {
         return Err(StatusError::not_found(named(&document)));
     }
+    let mut lost = blocking(move || losses(&history, state.map(Arc::unwrap_or_clone))).await?;
+    let entry = |row: &Row| {
+        let mut shown = row.to_json(api.versions());
+        if let Some(lost) = lost.remove(&row.entry.event.id()) {
+            shown["lost"] =
+                lost.into_iter().map(|(path, to)| json!({"path": path, "to": to.to_string()})).collect();
+        }
+        shown
+    };
     Ok(Json(json!({
         "kind": document.kind().name(),
         "namespace": document.namespace(),
         "name": document.name(),
-        "entries": entries.iter().map(|entry| entry.to_json(api.versions())).collect::<Vec<Value>>(),
+        "entries": entries.iter().map(entry).collect::<Vec<Value>>(),
     })))
+}
+
+/// Returns for each write the paths at which it lost, with the winner.
+///
+/// A conflict shows in the present state, or in the state before the write that first saw both sides.
+fn losses(
+    history: &[HistoryEntry],
+    now: Option<DocumentState>,
+) -> BTreeMap<EventId, BTreeMap<String, EventId>> {
+    let merges =
+        history.iter().rev().filter(|entry| entry.event.header().dependencies.len() > 1).take(MERGES_MAX);
+    // A checkpoint may have replaced the events of such a state.
+    let earlier = merges.filter_map(|merge| Some(before(history, &merge.event.id()).ok()??.state));
+    let mut lost: BTreeMap<EventId, BTreeMap<String, EventId>> = BTreeMap::new();
+    for conflict in now.into_iter().chain(earlier).flat_map(|state| state.conflicts()) {
+        let losers = conflict.losers.iter().map(|loser| &loser.stamp).chain(&conflict.removals);
+        for loser in losers.filter(|_| conflict.path != LAST_APPLIED) {
+            lost.entry(loser.id).or_default().insert(conflict.path.clone(), conflict.winner.stamp.id);
+        }
+    }
+    lost
 }
 
 /// An event with facts that only the replica knows.

@@ -6,4 +6,5 @@ pub(crate) mod cluster;
 pub(crate) mod impact;
 pub(crate) mod render;
 pub(crate) mod resolve;
+pub(crate) mod spread;
 pub(crate) mod why;

@@ -10,10 +10,12 @@ mod metadata_rules;
 mod next;
 mod older_sites;
 pub(crate) mod plan;
+pub(crate) mod site_limits;
 pub(crate) mod warnings;
 
 use std::collections::BTreeMap;
 
+use driftless_core::event::NOTE_BYTES_MAX;
 use driftless_core::name::Document;
 use driftless_core::replica::{View, WriteError};
 use driftless_core::schema::{self, FieldError};
@@ -113,6 +115,13 @@ pub(crate) struct WriteOutcome {
 /// Plans and stages a write in one turn of the owner, so that no other write comes between.
 pub(crate) fn write(api: &Api, held: &mut Held, request: WriteRequest) -> Result<WriteOutcome, StatusError> {
     Plan::new(api, held, request)?.write(api, held)
+}
+
+/// Returns a reason that ends with further words. It shortens the reason to make room for them.
+pub(crate) fn reason_with(reason: &str, words: &str) -> String {
+    let room = NOTE_BYTES_MAX.saturating_sub(words.len() + 1);
+    let kept = (0..=room.min(reason.len())).rfind(|end| reason.is_char_boundary(*end)).unwrap_or(0);
+    format!("{} {words}", &reason[..kept]).trim_start().to_owned()
 }
 
 /// Checks that this node takes changes, and that they can have effect.

@@ -8,7 +8,7 @@ use super::commands::access::{auth, authority, kubeconfig, rekey, revoke, roles,
 use super::commands::catalog;
 use super::commands::daemon::{cluster, edge, hub};
 use super::commands::fleet::{
-    drift, overrides, render, resolve, rollout, site, status, trace, ui, verify, wait, why,
+    compare, drift, limit, overrides, render, resolve, rollout, site, status, trace, ui, verify, wait, why,
 };
 use super::commands::history::{audit, blame, changes, conflicts, revert};
 use super::commands::operations::{
@@ -42,7 +42,7 @@ Examples:
 Which node a command talks to: --kubeconfig FILE, or the admin.kubeconfig of --data-dir DIR (DRIFTLESS_KUBECONFIG, \
 DRIFTLESS_DATA_DIR); without both the local node's, in $XDG_STATE_HOME/driftless, ~/.local/state/driftless or, for root, \
 /var/lib/driftless; without a local node the files of KUBECONFIG.
-Exit codes: 0; 1 for an error; of diff, verify and fsck 1 if something differs, 2 for an error.";
+Exit codes: 0; 1 for an error; of diff, compare, verify and fsck 1 if something differs, 2 for an error.";
 
 /// The commands.
 #[derive(Debug, Subcommand)]
@@ -62,12 +62,15 @@ pub enum Command {
     Wait(wait::Wait),
     Resolve(resolve::Resolve),
     Render(render::Render),
+    Values(compare::Values),
+    Compare(compare::Compare),
     Why(why::Why),
     WhyNot(why::WhyNot),
     History(changes::History),
     Blame(blame::Blame),
     Audit(audit::Audit),
     Revert(revert::Revert),
+    Limit(limit::NamespaceLimit),
     #[command(subcommand)]
     Override(overrides::Overrides),
     #[command(subcommand)]
@@ -116,7 +119,7 @@ pub enum Command {
 
 impl Command {
     /// The commands that return exit code 1 for a difference.
-    pub(super) const COMPARISONS: [&str; 3] = ["diff", "verify", "fsck"];
+    pub(super) const COMPARISONS: [&str; 4] = ["diff", "compare", "verify", "fsck"];
 
     /// Returns whether the command runs until it is stopped, and logs meanwhile.
     pub(super) fn is_daemon(&self) -> bool {
@@ -206,7 +209,7 @@ mod tests {
             ("driftless wait site a --for=create", "--timeout=1s"),
             ("driftless why site/a b.c", "-ojson"),
             ("driftless render site/a", "--active"),
-            ("driftless why-not profile/a site/b", "-ojson"),
+            ("driftless why-not site/b profile/a", "-ojson"),
             ("driftless auth can-i get site a", "--quiet"),
             ("driftless peers cut a", "--for=10m"),
         ] {

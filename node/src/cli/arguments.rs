@@ -91,9 +91,11 @@ pub struct Intent {
 #[derive(Debug, Clone, Default, Args)]
 pub struct Limit {
     /// Refuse a change to the desired configuration of more sites than this; a percentage allows at least 10 sites
+    ///
+    /// A number also passes the namespace's limit, which `driftless limit` shows.
     #[arg(long, value_name = "NUMBER|PERCENT", default_value = "25%")]
     pub max_sites: String,
-    /// Change any number of sites, without asking for confirmation
+    /// Change as many sites as the namespace allows, without asking for confirmation
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -118,9 +120,9 @@ impl Limit {
         path.with_some("maxSites", self.max_sites())
     }
 
-    /// Returns the query parameter, or `None` with `--yes`.
+    /// Returns the query parameter. With `--yes`, only a number counts.
     pub(super) fn max_sites(&self) -> Option<&str> {
-        (!self.yes).then_some(self.max_sites.as_str())
+        (!self.yes || self.max_sites.parse::<usize>().is_ok()).then_some(self.max_sites.as_str())
     }
 }
 

@@ -390,9 +390,7 @@ impl Client {
             // Nagle's algorithm would delay small requests.
             stream.set_nodelay(true).map_err(|error| unreachable(error.to_string()))?;
             let stream = TlsConnector::from(Arc::clone(&self.tls)).connect(name, stream).await;
-            stream.map_err(|error| {
-                unreachable(format!("{error}; do the credentials belong to this node's fleet?"))
-            })
+            stream.map_err(|error| unreachable(format!("{error}; {}", advice(&error))))
         };
         let stream = match tokio::time::timeout(CONNECT_TIMEOUT, opened).await {
             Ok(stream) => stream?,
@@ -447,6 +445,21 @@ fn come_back_after((status, headers, _): &Whole) -> Option<Duration> {
     let may_come_back = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(status);
     let seconds = headers.get(RETRY_AFTER).filter(|_| may_come_back)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds)).filter(|pause| *pause <= COME_BACK_AFTER_MAX)
+}
+
+/// Returns what may help after a failed handshake.
+fn advice(error: &std::io::Error) -> &'static str {
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    match error.get_ref().and_then(|error| error.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(NotValidYetContext { .. })) => {
+            "is this machine's clock right?"
+        }
+        Some(rustls::Error::InvalidCertificate(ExpiredContext { .. })) => {
+            "is this machine's clock right? At an edge that has long been cut off, use the tls-server-name of its \
+             admin.kubeconfig"
+        }
+        _ => "do the credentials belong to this node's fleet?",
+    }
 }
 
 #[cfg(test)]

@@ -64,6 +64,8 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Wait(command) => done(command.run(&session()?).await),
         Command::Render(command) => done(command.run(&session()?).await),
         Command::Resolve(command) => done(command.run(&session()?).await),
+        Command::Values(command) => done(command.run(&session()?).await),
+        Command::Compare(command) => comparison(async { command.run(&session()?).await }).await,
         Command::Why(command) => done(command.run(&session()?).await),
         Command::WhyNot(command) => done(command.run(&session()?).await),
         Command::History(command) => done(command.run(&session()?).await),
@@ -73,6 +75,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }
         Command::Audit(command) => done(command.run(&session()?).await.map(|_| ())),
         Command::Revert(command) => done(command.run(&session()?).await),
+        Command::Limit(command) => done(command.run(&session()?).await),
         Command::Conflicts(command) => done(command.run(&session()?).await),
         Command::Override(command) => done(command.run(&session()?).await),
         Command::Rollout(command) => done(command.run(&session()?).await),

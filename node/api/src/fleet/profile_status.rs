@@ -9,6 +9,7 @@ use std::sync::Arc;
 use driftless_core::resolve::{revision, short};
 use serde_json::{Value, json};
 
+use super::masks::MASKED;
 use super::resolved_site::{Resolved, condition};
 use crate::Api;
 
@@ -59,6 +60,8 @@ pub(crate) struct Reach {
     ambiguous: u64,
     /// Sites at which an override writes to a path that this profile enforces.
     denied: u64,
+    /// Sites whose local override hides a value of this profile.
+    masked: u64,
     /// Sites that do not resolve, or could not apply their desired configuration.
     failed: u64,
     /// Sites without a session that were last heard 5 seconds ago or earlier. Their reports may be old.
@@ -66,6 +69,7 @@ pub(crate) struct Reach {
     /// Ambiguous paths, and the objects that set them.
     ambiguities: BTreeSet<String>,
     denials: BTreeSet<String>,
+    masks: BTreeSet<String>,
     failures: BTreeSet<String>,
 }
 
@@ -118,6 +122,15 @@ fn count(reaches: &mut Reaches, site: &Resolved, is_stale: impl FnOnce() -> bool
             reach.ambiguous += u64::from(ambiguous.insert(profile));
         }
     }
+    let mut masked = BTreeSet::new();
+    for mask in &outcome.masks {
+        let Some(reach) = mask.object.strip_prefix("profile/").and_then(|profile| reaches.get_mut(profile))
+        else {
+            continue;
+        };
+        note(&mut reach.masks, || format!("{} by override/{name}.local", mask.path));
+        reach.masked += u64::from(masked.insert(&mask.object));
+    }
     let mut denied = BTreeSet::new();
     for denial in &outcome.denied {
         let Some(profile) = denial.profile.as_deref() else { continue };
@@ -147,13 +160,15 @@ impl Reach {
             "failed": self.failed,
             "stale": self.stale,
         });
-        status["conditions"] = Value::Array(vec![
+        let conditions = [
             self.matches(profile.lifecycle.as_deref()),
             self.is_applied(),
             noted("Ambiguous", self.ambiguous, &self.ambiguities, "EqualPriority"),
             noted("Denied", self.denied, &self.denials, "WriteDenied"),
             noted("Failed", self.failed, &self.failures, "SitesFailed"),
-        ]);
+        ];
+        let masked = (self.masked > 0).then(|| noted(MASKED, self.masked, &self.masks, "LocalOverride"));
+        status["conditions"] = conditions.into_iter().chain(masked).collect();
         for field in ["moves", "since"].into_iter().filter(|field| !profile.stored[field].is_null()) {
             status[field] = profile.stored[field].clone();
         }

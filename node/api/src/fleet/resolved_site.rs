@@ -9,6 +9,8 @@ use driftless_fleet::site_reports::{
 };
 use serde_json::{Value, json};
 
+use super::masks::Mask;
+
 /// Summary of a site's resolution.
 #[derive(Debug)]
 pub(crate) struct Outcome {
@@ -30,6 +32,7 @@ pub(crate) struct Outcome {
     pub(super) app_at_fault: Option<String>,
     pub(crate) ambiguous: Vec<Ambiguity>,
     pub(crate) denied: Vec<Denied>,
+    pub(crate) masks: Vec<Mask>,
 }
 
 /// A site with its desired configuration.
@@ -62,6 +65,7 @@ impl Outcome {
             apps: resolution.apps.as_object().into_iter().flatten().map(|(app, _)| app.clone()).collect(),
             ambiguous: resolution.ambiguous,
             denied: resolution.denied,
+            masks: Mask::all(inputs),
             profiles: resolution.profiles.into_iter().map(|profile| profile.name).collect(),
             config_hash: resolution.config_hash,
         }

@@ -10,7 +10,7 @@ mod update;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use driftless_core::name::Document;
+use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::store::StoreError;
 use driftless_fleet::follower::Follower;
 use driftless_fleet::held::Held;
@@ -70,6 +70,39 @@ pub(crate) async fn sites_of(
         sites.into_iter().filter_map(|site| known.sites.get(site).cloned()).collect()
     };
     read_known(api, namespace, position, read).await
+}
+
+/// The sites that use a document or do not resolve, counted at a log position.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Users {
+    pub(crate) sites: usize,
+    /// Number of all sites of the namespace.
+    pub(crate) total: usize,
+    pub(crate) position: u64,
+}
+
+/// Counts the users of a profile, an app or a release. Returns `None` for another document.
+pub(crate) async fn users(api: &Api, document: &Document) -> Result<Option<Users>, StatusError> {
+    let scope = document.scope();
+    let app = match scope.kind() {
+        ScopeKind::Catalog { app, .. } => Some(app),
+        _ if document.kind() == Kind::Profile => None,
+        _ => return Ok(None),
+    };
+    let count = |known: &Known| {
+        let runs = |site: &&Arc<Resolved>| site.outcome.apps.iter().any(|own| Some(&**own) == app);
+        let sites = match app {
+            Some(_) => known.sites.values().filter(runs).count(),
+            None => known.by_profile.get(document.name()).map_or(0, BTreeSet::len),
+        };
+        Users {
+            sites: sites + known.failed.len(),
+            total: known.sites.len(),
+            position: known.position.unwrap_or(0),
+        }
+    };
+    let durable = *api.backend().positions().borrow();
+    read_known(api, document.namespace(), durable, count).await.map(Some)
 }
 
 /// Brings the sites of a namespace up to a log position, and reads them.

@@ -15,6 +15,7 @@ use driftless_fleet::inputs::{NamespaceInputs, ReadModel, Relevant, SiteFacts};
 use driftless_fleet::site_reports::CLUSTER;
 use serde_json::{Map, Value, json};
 
+use super::masks::{self, MASKED};
 use super::presence::ShownPresence;
 use super::resolved_site::{Outcome, Resolved, condition};
 use super::resolved_sites::{Sites, every_site};
@@ -191,6 +192,8 @@ pub(super) fn status(api: &Api, resolved: &Resolved, shown: &ShownPresence) -> V
     status.insert("desired".to_owned(), json!({"configHash": resolved.outcome.config_hash}));
     let mut conditions = vec![resolved.resolves(), synced(&shown.presence), resolved.applied()];
     conditions.extend(resolved.outcome.conditions.iter().cloned());
+    let masked = masks::message(&resolved.outcome.masks);
+    conditions.extend(masked.map(|message| condition(MASKED, "True", "LocalOverride", &message)));
     conditions.extend(SITE_SAYS.iter().filter_map(|kind| resolved.reported(kind)));
     conditions.extend(resolved.healthy().into_iter().chain(resolved.compliant(shown.phase == "Fresh")));
     conditions.extend(resolved.cluster_condition());

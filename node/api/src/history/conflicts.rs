@@ -3,19 +3,23 @@
 //! All replicas pick one common winner. The losers stay listed until a later write that has seen them,
 //! or an acknowledgement. Conflicts in kubectl's record of the last apply are left out.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Uri};
 use driftless_core::document::DocumentState;
-use driftless_core::name::Document;
+use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Precondition, Write};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::provenance::conflict_json;
-use crate::access::check_reading_in;
-use crate::documents::document;
+use crate::access::{check_reading_in, check_reading_site};
+use crate::documents::{document, views};
+use crate::fleet::masks::Mask;
+use crate::fleet::site_status::resolved;
 use crate::http::request;
 use crate::http::status_error::{StatusError, named};
 use crate::kubernetes::resource_version::LAST_APPLIED;
@@ -36,7 +40,7 @@ struct ConflictsQuery {
 }
 
 /// Lists documents with conflicts, by kind, namespace and name. `truncated` shows that there are more, and
-/// `continue` leads to them.
+/// `continue` leads to them. The first page also has `masked`, if local overrides hide values of the centre.
 pub(crate) async fn list(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -45,7 +49,9 @@ pub(crate) async fn list(
     let query: ConflictsQuery = request::query(&uri)?;
     check_reading_in(&caller, query.namespace.as_deref())?;
     let after = query.continued.as_deref().map(place).transpose()?;
-    let local = api.local().clone();
+    let may_have_masks =
+        after.is_none() && query.kind.as_deref().is_none_or(|kind| kind == Kind::Override.name());
+    let (local, reader) = (api.local().clone(), caller.clone());
     let wanted = move |document: &Document| {
         let is =
             |wanted: &Option<String>, found: &str| wanted.as_deref().is_none_or(|wanted| wanted == found);
@@ -54,6 +60,14 @@ pub(crate) async fn list(
             && is(&query.kind, document.kind().name())
             && is(&query.name, document.name())
             && caller.may_read_document(&local, document).is_ok()
+    };
+    let may_read_site = |local: &Document| {
+        let site = local.owner().and_then(|site| Document::new(Kind::Site, local.namespace(), site).ok());
+        site.is_some_and(|site| check_reading_site(&api, &reader, &site).is_ok())
+    };
+    let masked = match may_have_masks {
+        true => masks(&api, |local| wanted(local) && may_read_site(local)).await?,
+        false => vec![],
     };
     let (items, next) = api
         .read(move |held| {
@@ -71,7 +85,31 @@ pub(crate) async fn list(
         .await?
         .map_err(StatusError::internal)?;
     let items: Vec<Value> = items.into_iter().flatten().collect();
-    Ok(Json(json!({"items": items, "truncated": next.is_some(), "continue": next})))
+    let mut answer = json!({"items": items, "truncated": next.is_some(), "continue": next});
+    if !masked.is_empty() {
+        answer["masked"] = json!(masked);
+    }
+    Ok(Json(answer))
+}
+
+/// Lists the masks of those local overrides that `is_wanted` accepts.
+async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<Value>, StatusError> {
+    let overrides = api.read(|held| held.names(Kind::Override, None, &BTreeMap::new())).await?;
+    let mut sites: BTreeMap<&str, Vec<Document>> = BTreeMap::new();
+    for local in overrides.iter().filter(|document| document.is_local_override() && is_wanted(document)) {
+        let site = local.owner().and_then(|site| Document::new(Kind::Site, local.namespace(), site).ok());
+        sites.entry(local.namespace()).or_default().extend(site);
+    }
+    let mut rows = vec![];
+    for (namespace, sites) in sites {
+        for site in resolved(api, namespace, views(api, sites).await?).await? {
+            let name = site.facts.document.name();
+            rows.extend(site.outcome.masks.iter().map(|Mask { path, local, hidden, object }| {
+                json!({"namespace": namespace, "site": name, "path": path, "local": local, "hidden": hidden, "object": object})
+            }));
+        }
+    }
+    Ok(rows)
 }
 
 /// Encodes the last document of an answer as a token.

@@ -7,15 +7,17 @@
 //! To take back a creation, the revert deletes the resource. To take back a deletion, it creates the resource
 //! again, with concurrent writes of others.
 //!
-//! The new event passes the checks of any other write. `?dryRun=All` writes nothing.
+//! The new event passes the checks and limits of any other write. `?dryRun=All` writes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
 use driftless_core::document::{DELETED_PATH, DocumentState, Stamped, is_of_nodes, view};
 use driftless_core::event::{EXTENSION_CHECKPOINT, Event, NOTE_BYTES_MAX, Operation};
+use driftless_core::name::Kind;
 use driftless_core::replica::{HistoryEntry, PastError, attributed, before, whole_writes, without};
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::Forgotten;
@@ -25,6 +27,7 @@ use serde_json::{Map, Value, json};
 
 use super::provenance::{is_below, removal_json, value_json};
 use super::value_of;
+use crate::fleet::statuses::can_move;
 use crate::http::request::{self, WriteQuery, is_true};
 use crate::http::status_error::StatusError;
 use crate::kubernetes::resource_version::LAST_APPLIED;
@@ -32,7 +35,9 @@ use crate::kubernetes::resources::writes::new_write;
 use crate::metadata;
 use crate::propagation::trace::{ChangeName, find_readable};
 use crate::resolution::as_of::gone;
-use crate::write::{Wish, WriteRequest, write};
+use crate::resolution::impact::check_together;
+use crate::write::site_limits::Limits;
+use crate::write::{Wish, WriteRequest, reason_with, write};
 use crate::{Api, Caller};
 
 #[derive(Default, Deserialize)]
@@ -70,7 +75,7 @@ pub(crate) async fn revert(
         written.reason = shortened(format!("revert {}{said}", event.id().short()), NOTE_BYTES_MAX);
     }
     let document = event.header().document.clone();
-    let request = new_write(&api, document, Wish::Delete, caller, &written).await?;
+    let mut request = new_write(&api, document, Wish::Delete, caller, &written).await?;
     if let Some(why) = subject.void {
         return Err(StatusError::unprocessable(format!(
             "there is nothing to revert: the event is {}",
@@ -78,8 +83,29 @@ pub(crate) async fn revert(
         )));
     }
     let is_forced = is_true(query.force.as_deref());
-    let own = api.clone();
-    api.write(move |held| taken_back(&own, held, &event, request, is_forced)).await?.map(Json)
+    let run = async |request| {
+        let (own, event) = (api.clone(), Arc::clone(&event));
+        api.write(move |held| taken_back(&own, held, &event, request, is_forced)).await?
+    };
+    let mut answer = run(WriteRequest { dry_run: true, ..request.clone() }).await?;
+    let mut sites = 0;
+    if can_move(request.document.kind(), Kind::Site) && answer["changed"] != json!([]) {
+        let (document, asked) = (request.document.clone(), written.max_sites()?);
+        let limits = api.read(move |held| Limits::on(held, &document, asked)).await??;
+        let planned =
+            vec![(request.document.clone(), Some(answer["after"].clone()).filter(Value::is_object))];
+        let limits = limits.permitted_by(&answer["before"]);
+        let (limits, changed) = check_together(&api, request.document.namespace(), planned, limits).await?;
+        sites = changed;
+        if let Some(words) = limits.record() {
+            request.reason = reason_with(&request.reason, &words);
+        }
+    }
+    if !request.dry_run {
+        answer = run(request).await?;
+    }
+    answer["sites"] = json!(sites);
+    Ok(Json(answer))
 }
 
 /// Plans and writes the revert in one turn of the owner, so that no other write comes between.

@@ -17,6 +17,7 @@ use tokio::sync::SemaphorePermit;
 use super::status_error::{Named, StatusError};
 use crate::kubernetes::kinds::Served;
 use crate::kubernetes::table::RowObject;
+use crate::write::site_limits::MaxSites;
 use crate::{Api, BODY_BYTES_MAX};
 
 /// Maximum wait for a request's body.
@@ -285,59 +286,8 @@ pub(crate) fn created(value: Value) -> Response {
     (axum::http::StatusCode::CREATED, axum::Json(value)).into_response()
 }
 
-/// Maximum number of sites that a write may change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MaxSites {
-    Count(usize),
-    /// A percentage of the sites in the affected namespaces, but at least [`SITES_MIN`].
-    Percent(u8),
-}
-
-impl MaxSites {
-    /// Parses `10` or `25%`. A missing text means no limit.
-    pub(crate) fn parse(text: Option<&str>) -> Result<Option<Self>, StatusError> {
-        let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
-        let parsed = match text.strip_suffix('%') {
-            Some(percent) => percent.parse().ok().filter(|percent| *percent <= 100).map(Self::Percent),
-            None => text.parse().ok().map(Self::Count),
-        };
-        let wrong = || {
-            StatusError::bad_request(format!(
-                "maxSites: {text:?} is neither a count nor a percentage such as 25%"
-            ))
-        };
-        parsed.map(Some).ok_or_else(wrong)
-    }
-
-    fn of(self, sites: usize) -> usize {
-        match self {
-            Self::Count(count) => count,
-            Self::Percent(percent) => (sites.saturating_mul(percent.into()) / 100).max(SITES_MIN),
-        }
-    }
-
-    /// Returns the refusal if the changed sites exceed the limit. `first` names some of them.
-    pub(crate) fn refusal(self, changed: usize, sites: usize, first: &[String]) -> Option<StatusError> {
-        let limit = self.of(sites);
-        (changed > limit).then(|| {
-            let more = match changed.saturating_sub(first.len()) {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
-            StatusError::too_many_sites(format!(
-                "this would change what {changed} of {sites} sites should run, and at most {limit} may \
-                 change: {}{more}. Nothing was changed. Check the change with `driftless diff`, then add \
-                 --yes or --max-sites {changed}. `driftless apply --rollout` changes a profile or an app in waves",
-                first.join(", ")
-            ))
-        })
-    }
-}
-
 /// Maximum number of sites that a refusal or a warning names.
 pub(crate) const SITES_NAMED_MAX: usize = 5;
-/// Minimum of a percentage, in sites. So a small fleet may be changed as a whole.
-pub(crate) const SITES_MIN: usize = 10;
 
 #[cfg(test)]
 mod tests {

@@ -13,7 +13,7 @@ use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
 use crate::operations::{self, bundle, content, digest, people, tokens, verify};
 use crate::propagation::{progress, trace};
-use crate::resolution::{active, cluster, impact, render, resolve, why};
+use crate::resolution::{active, cluster, impact, render, resolve, spread, why};
 
 const V1: &str = "/apis/driftless.dev/v1";
 const OF_FLEET: &str = "/apis/driftless.dev/v1/{plural}";
@@ -122,6 +122,7 @@ fn reading(routes: Routes) -> Routes {
         .post("/v1/resources", There(Read), batch_get::named_ones)
         .post("/v1/impact", There(Read), impact::of_question)
         .get("/v1/render", There(Read), render::render)
+        .get("/v1/spread", There(Read), spread::values)
         .get("/v1/why", There(Read), why::why)
         .get("/v1/why-not", There(Read), why::why_not)
         .get("/v1/rollouts/{namespace}/{name}", There(Read), rollouts::progress::of_one)

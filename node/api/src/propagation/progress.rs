@@ -26,6 +26,7 @@ use driftless_sync::proto::{Bits, EventPlace};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::selection::Selection;
 use super::trace::{ChangeName, find_readable};
 use crate::documents::readable;
 use crate::fleet::resolved_sites::every_site;
@@ -305,6 +306,11 @@ async fn count(
         site.wants = site.wants.union(&reach.wants);
         site.holds = site.holds.union(&reach.holds);
     }
+    let own = events.clone();
+    let selections = api.read(move |held| own.iter().map(|event| Selection::of(held, event)).collect());
+    let selections: Result<Vec<Option<Selection>>, StoreError> = selections.await?;
+    let selections = selections.map_err(StatusError::internal)?;
+    let tests: Vec<_> = selections.iter().map(|selection| selection.as_ref().map(Selection::test)).collect();
     let mut counts: Vec<BTreeMap<String, Count>> =
         vec![BTreeMap::from([(String::new(), Count::default())]); places.len()];
     for namespace in namespaces(api, &places).await? {
@@ -316,7 +322,9 @@ async fn count(
             let told = heard.get(&name);
             let runs = site.is_applied() == Some(true);
             for (at, place) in places.iter().enumerate() {
-                if !concerns(&place.scope, &name, told.is_some_and(|told| told.wants.get(at))) {
+                if !concerns(&place.scope, &name, told.is_some_and(|told| told.wants.get(at)))
+                    || tests[at].as_ref().is_some_and(|is_selected| !is_selected(site))
+                {
                     continue;
                 }
                 let holds = told.is_some_and(|told| told.holds.get(at));

@@ -25,6 +25,7 @@ use driftless_sync::proto::{PeerDelivery, PeerKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::selection::Selection;
 use crate::access::check_reading_site;
 use crate::documents::readable;
 use crate::fleet::resolved_site::Resolved;
@@ -132,7 +133,15 @@ impl Api {
         let scope = subject.place.scope.clone();
         let deliveries = self.backend().deliveries(subject.place.clone(), only.clone()).await?;
         let hops = self.hops(&deliveries, &scope);
-        let concerned = self.concerned(&scope, only.clone()).await?;
+        let mut concerned = self.concerned(&scope, only.clone()).await?;
+        let event = Arc::clone(&subject.event);
+        let selection =
+            self.read(move |held| Selection::of(held, &event)).await?.map_err(StatusError::internal)?;
+        if let Some(selection) = selection.filter(|_| only.is_none() && self.local().site.is_none()) {
+            let (sites, is_selected) =
+                (every_site(self, subject.document().namespace()).await?, selection.test());
+            concerned.sites.retain(|site| sites.get(site).is_none_or(|site| is_selected(site)));
+        }
         if let (Some((namespace, site)), true) = (&only, concerned.sites.is_empty()) {
             return Err(StatusError::absent(format!("there is no site {site} in the namespace {namespace}")));
         }

@@ -14,18 +14,19 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
 use driftless_core::name::{Document, Kind};
-use driftless_core::resolve::{Inputs, Standing, impact, impact_unmasked};
+use driftless_core::resolve::{Inputs, Reach, Standing, impact, impact_unmasked};
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{NamespaceInputs, Reaches, SiteFacts};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::access::{check_reading, check_reading_site};
 use crate::fleet::sites::{SitesFacts, every_fact};
-use crate::http::request::{self, MaxSites};
+use crate::http::request::{self, SITES_NAMED_MAX};
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
+use crate::write::site_limits::{Limits, MaxSites};
 use crate::write::{enforcement, planned_resources};
 use crate::{Api, Caller};
 use tally::Tally;
@@ -51,6 +52,9 @@ struct Question {
     delete: Vec<Value>,
     /// Maximum number of changed sites, above which the node refuses the question.
     max_sites: Option<String>,
+    /// Whether the client only asks if it may make these changes. The limits of namespaces then count too.
+    #[serde(default)]
+    check: bool,
 }
 
 /// Answers with the blast radius.
@@ -89,6 +93,19 @@ pub(crate) async fn of_question(
     for document in delete {
         planned.entry(document.namespace().to_owned()).or_default().push((document, None));
     }
+    if question.check && caller.site.is_none() {
+        let mut limited = false;
+        for (namespace, planned) in &planned {
+            let limits = limits_in(&api, namespace, max_sites).await?;
+            if limits.of_namespace.is_some() {
+                check_together(&api, namespace, planned.clone(), limits).await?;
+                limited = true;
+            }
+        }
+        if max_sites.is_none() || (limited && planned.len() == 1) {
+            return Ok(Json(json!({})));
+        }
+    }
     let mut tally = Tally::default();
     let mut sites = 0;
     for (namespace, planned) in planned {
@@ -103,10 +120,32 @@ pub(crate) async fn of_question(
         let api = api.clone();
         tally = blocking(move || change.tally(&api, tally)).await?;
     }
-    if let Some(refusal) = max_sites.and_then(|max| max.refusal(tally.changed(), sites, &tally.first())) {
-        return Err(refusal);
-    }
+    max_sites.map_or(Ok(()), |max| max.check(tally.changed(), sites, &tally.first()))?;
     Ok(Json(tally.to_json(sites)))
+}
+
+/// Refuses changes that together reach too many sites of a namespace. Returns the limits, and the number of these sites.
+pub(crate) async fn check_together(
+    api: &Api,
+    namespace: &str,
+    planned: Vec<Planned>,
+    limits: Limits,
+) -> Result<(Limits, usize), StatusError> {
+    let resources = planned.iter().filter_map(|(_, resource)| resource.as_ref());
+    let limits = resources.fold(limits, Limits::permitted_by);
+    let comparison = Comparison::collect(api, namespace, planned).await?;
+    let own = api.clone();
+    blocking(move || Ok((limits, comparison.within(&own, limits)?.len()))).await?
+}
+
+/// Returns the limits on changes in a namespace.
+pub(crate) async fn limits_in(
+    api: &Api,
+    namespace: &str,
+    asked: Option<MaxSites>,
+) -> Result<Limits, StatusError> {
+    let namespace = namespace.to_owned();
+    api.read(move |held| Limits::of(held, &namespace, asked)).await?
 }
 
 /// Returns the document of a resource, or of an entry that names one.
@@ -204,6 +243,18 @@ impl Comparison {
         Ok(())
     }
 
+    /// Returns whether a planned override of many sites selects none.
+    pub(crate) fn has_idle_override(&self) -> bool {
+        let is_idle = |document: &Document| {
+            let Some(spec) = self.after.spec(document).filter(|_| document.kind() == Kind::Override) else {
+                return false;
+            };
+            let reach = Reach::of_override(document.name(), spec);
+            document.owner().is_none() && !self.facts.values().any(|site| reach.includes(&site.subject()))
+        };
+        self.objects.iter().any(is_idle)
+    }
+
     /// Returns the current objects of the namespace.
     pub(crate) fn before(&self) -> &NamespaceInputs {
         &self.before
@@ -229,6 +280,14 @@ impl Comparison {
             Pair::Deleted => changed.push(Changed { site, effect: Effect::Deleted, why: None }),
         });
         parts.into_iter().flatten().collect()
+    }
+
+    /// Returns these sites, unless they are too many.
+    pub(crate) fn within(&self, api: &Api, limits: Limits) -> Result<Vec<Changed<'_>>, StatusError> {
+        let changed = self.changed(api);
+        let first: Vec<String> =
+            changed.iter().take(SITES_NAMED_MAX).map(|first| first.site.name().to_owned()).collect();
+        limits.check(changed.len(), self.sites_total(), &first).map(|()| changed)
     }
 
     /// Adds all changes of this namespace to a tally.

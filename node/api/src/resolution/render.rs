@@ -1,22 +1,30 @@
 //! `GET /v1/render` returns a site's desired or active configuration as text for other programs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use driftless_core::name::{Kind, Scope};
 use driftless_core::resolve::{Resolution, resolve as resolution_of};
+use driftless_fleet::clock::TOLERANCE_MS;
 use driftless_fleet::inputs::SiteFacts;
 use driftless_format::config::{Format, Shape, write};
+use driftless_format::time::parse_rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::resolve::{About, about};
+use super::as_of::each_page;
+use super::resolve::{About, about, about_past};
 use crate::fleet::resolved_site::active_hash;
 use crate::http::request;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 use crate::{Api, Caller};
+
+/// Maximum number of past states in which a node looks for an active configuration. Each costs a read of the logs.
+const STATES_TRIED_MAX: usize = 12;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -47,7 +55,7 @@ pub(crate) async fn render(
         about(&api, &caller, &question.site, question.namespace.as_deref(), None).await?;
     let (resolution, site) = blocking(move || (resolution_of(&desired.inputs(&site)), site)).await?;
     let config = if request::is_true(question.active.as_deref()) {
-        active(&api, &site, &resolution)?
+        active(&api, &site, &resolution).await?
     } else {
         wanted(&site, &resolution)?
     };
@@ -89,9 +97,9 @@ fn wanted(site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusErro
     }))
 }
 
-/// Returns the active configuration. An edge holds that of its own site. Other nodes know only its hash,
-/// which suffices if it matches the desired configuration.
-fn active(api: &Api, site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusError> {
+/// Returns the active configuration. An edge holds that of its own site. Other nodes know its hash, and look
+/// for a state of their own that has it.
+async fn active(api: &Api, site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusError> {
     let own = (site.document.namespace().to_owned(), site.document.name().to_owned());
     if api.local().site.as_ref() == Some(&own)
         && let Some(active) = api.backend().active()
@@ -106,10 +114,51 @@ fn active(api: &Api, site: &SiteFacts, resolution: &Resolution) -> Result<Value,
         Some(hash) if hash == resolution.config_hash && resolution.failed.is_none() => {
             wanted(site, resolution)
         }
-        Some(hash) => Err(StatusError::absent(format!(
-            "the site runs the configuration {hash}, and this node does not hold its values; ask an edge of the site"
-        ))),
+        Some(hash) => earlier(api, site, hash).await?.ok_or_else(|| {
+            StatusError::absent(format!(
+                "the site runs the configuration {hash}, and this node does not hold its values; ask an edge of the site"
+            ))
+        }),
     }
+}
+
+/// Looks for a configuration among the states that this node had when the site applied it, and just before.
+async fn earlier(api: &Api, site: &SiteFacts, hash: &str) -> Result<Option<Value>, StatusError> {
+    let applied =
+        site.report.as_deref().and_then(|report| report.pointer("/status/active/appliedAt")?.as_str());
+    let Some(latest_ms) = applied.and_then(parse_rfc3339).map(|at_ms| at_ms.saturating_add(TOLERANCE_MS))
+    else {
+        return Ok(None);
+    };
+    let mut times = BTreeSet::from([latest_ms]);
+    for scope in [Scope::profiles(site.document.namespace()), site.document.scope()] {
+        each_page(api, &scope, |entries| {
+            let headers = entries.iter().map(|entry| entry.event.header());
+            let deciding = headers.filter(|header| {
+                matches!(header.document.kind(), Kind::Profile | Kind::Override | Kind::Site)
+            });
+            // The state before each change.
+            times.extend(
+                deciding.map(|header| header.time_ms.saturating_sub(1)).filter(|at_ms| *at_ms < latest_ms),
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    let applied_ms = latest_ms - TOLERANCE_MS;
+    let mut times: Vec<u64> = times.into_iter().chain([applied_ms]).collect();
+    times.sort_by_key(|at_ms| at_ms.abs_diff(applied_ms));
+    for at_ms in times.into_iter().take(STATES_TRIED_MAX) {
+        let About { desired, site, .. } = match about_past(api, site.document.clone(), at_ms).await {
+            Err(error) if matches!(error.reason(), "NotFound" | "Expired") => continue,
+            about => about?,
+        };
+        let (resolution, site) = blocking(move || (resolution_of(&desired.inputs(&site)), site)).await?;
+        if resolution.config_hash == hash {
+            return wanted(&site, &resolution).map(Some);
+        }
+    }
+    Ok(None)
 }
 
 fn media_type(format: Format) -> &'static str {

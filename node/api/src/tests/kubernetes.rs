@@ -237,7 +237,7 @@ async fn an_edge_refuses_a_profile_and_names_a_hub() {
     rig.bench.write(Box::new(move |held| drop(held.write(write).unwrap()))).await.unwrap();
     let refused = rig.post(PROFILES, &store_base()).await;
     assert_eq!((refused.status, refused.reason()), (StatusCode::FORBIDDEN, "Forbidden".into()));
-    assert!(refused.text.contains("use the context driftless-hub-eu-1"), "{}", refused.text);
+    assert!(refused.text.contains("write it at the hub hub-eu-1"), "{}", refused.text);
     let members = "/apis/driftless.dev/v1/namespaces/acme/members";
     assert_eq!(
         Rig::hub().post(members, &json!({"metadata": {"name": "store-17.a"}})).await.reason(),

@@ -1,4 +1,4 @@
-//! `maxSites`: refuses a write that would change the configuration of more sites than the client allows.
+//! Refuses a write that would change the configuration of more sites than its limits allow.
 //!
 //! It also refuses an override of many sites that writes to an enforced path at any of them.
 //!
@@ -6,14 +6,18 @@
 //! the document and all objects of the namespace are as they were. Otherwise it plans again. It does not check
 //! sites again that were created, relabelled, or reported other claims in that moment.
 
+use std::ops::ControlFlow::{self, Break, Continue};
+
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::held::Held;
 
 use super::plan::Plan;
+use super::site_limits::{Limits, MaxSites};
 use super::{WriteOutcome, WriteRequest, enforcement, warnings};
 use crate::Api;
+use crate::fleet::masks;
+use crate::fleet::resolved_sites::users;
 use crate::fleet::sites::every_fact_and;
-use crate::http::request::{MaxSites, SITES_NAMED_MAX};
 use crate::http::status_error::StatusError;
 use crate::resolution::impact::{Comparison, concerns_many};
 use crate::threads::blocking;
@@ -21,45 +25,45 @@ use crate::threads::blocking;
 /// Maximum number of plans for one request while others write.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Writes, unless more sites than allowed would change.
+/// Writes, unless more sites would change than the client or the namespace allows.
 pub(crate) async fn write_within(
     api: &Api,
-    request: WriteRequest,
-    max_sites: Option<MaxSites>,
+    mut request: WriteRequest,
+    asked: Option<MaxSites>,
 ) -> Result<WriteOutcome, StatusError> {
-    let max_sites = max_sites.filter(|max| can_exceed(*max, &request.document));
     let is_bounded = enforcement::concern_many(&request);
-    if max_sites.is_none() && !is_bounded {
-        let own = api.clone();
-        // No other write comes between in one turn of the owner.
-        let written = api.write(move |held| {
-            let (plan, warnings) = planned(&own, held, request)?;
-            Ok(WriteOutcome { warnings, ..plan.write(&own, held)? })
-        });
-        return written.await?;
+    if !is_bounded {
+        if !asked.is_some_and(|asked| can_exceed(asked, &request.document)) {
+            request = match write_unless_limited(api, request, asked).await? {
+                Break(written) => return Ok(written),
+                Continue(request) => request,
+            };
+        }
+        if let Some(written) = write_for_few(api, request.clone(), asked).await? {
+            return Ok(written);
+        }
     }
     let request = WriteRequest { is_within_bounds: is_bounded, ..request };
     for _ in 0..ATTEMPTS_MAX {
         let own = api.clone();
         let again = request.clone();
-        let (facts, collected) =
-            every_fact_and(api, request.document.namespace(), move |held| Collected::of(&own, held, again))
-                .await?;
-        let Collected { plan, warnings, comparison } = collected?;
+        let (facts, collected) = every_fact_and(api, request.document.namespace(), move |held| {
+            Collected::of(&own, held, again, asked)
+        })
+        .await?;
+        let Collected { plan, warnings, limits, comparison } = collected?;
         let own = api.clone();
         let judged = blocking(move || -> Result<_, StatusError> {
             let comparison = comparison.with_sites(facts);
             if is_bounded {
                 comparison.check_bounds(&own)?;
             }
-            let Some(max_sites) = max_sites else { return Ok((vec![], comparison)) };
-            let changed = comparison.changed(&own);
-            let first: Vec<String> =
-                changed.iter().take(SITES_NAMED_MAX).map(|changed| changed.site.name().to_owned()).collect();
-            if let Some(refusal) = max_sites.refusal(changed.len(), comparison.sites_total(), &first) {
-                return Err(refusal);
+            let idle = Vec::from_iter(comparison.has_idle_override().then(|| warnings::NO_SITE.to_owned()));
+            if limits.allowed(0).is_none() {
+                return Ok((idle, comparison));
             }
-            let of_sites = warnings::of_sites(&changed);
+            let changed = comparison.within(&own, limits)?;
+            let of_sites = [warnings::of_sites(&changed), idle].concat();
             drop(changed);
             Ok((of_sites, comparison))
         });
@@ -82,6 +86,45 @@ pub(crate) async fn write_within(
     ))
 }
 
+/// Writes in one turn of the owner, unless the change could exceed the namespace's limit.
+async fn write_unless_limited(
+    api: &Api,
+    request: WriteRequest,
+    asked: Option<MaxSites>,
+) -> Result<ControlFlow<WriteOutcome, WriteRequest>, StatusError> {
+    let own = api.clone();
+    let written = api.write(move |held| {
+        let limits = Limits::on(held, &request.document, asked)?;
+        if limits.of_namespace.is_some_and(|limit| can_exceed(limit, &request.document)) {
+            return Ok(Continue(request));
+        }
+        let (mut plan, warnings) = planned(&own, held, request)?;
+        plan.under(limits);
+        Ok(Break(WriteOutcome { warnings, ..plan.write(&own, held)? }))
+    });
+    written.await?
+}
+
+/// Writes without resolving a site, if the kept number of the document's users is within the limits.
+async fn write_for_few(
+    api: &Api,
+    request: WriteRequest,
+    asked: Option<MaxSites>,
+) -> Result<Option<WriteOutcome>, StatusError> {
+    // A client with a limit of its own is also warned of sites that would fail.
+    let users = users(api, &request.document).await?.filter(|users| asked.is_none() || users.sites == 0);
+    let Some(users) = users else { return Ok(None) };
+    let own = api.clone();
+    let written = api.write(move |held| {
+        let limits = Limits::on(held, &request.document, asked)?;
+        let (mut plan, warnings) = planned(&own, held, request)?;
+        let is_within = plan.under(limits).allowed(users.total).is_none_or(|allowed| users.sites <= allowed);
+        let is_few = is_within && plan.keeps_to_users_at(users.position);
+        is_few.then(|| Ok(WriteOutcome { warnings, ..plan.write(&own, held)? })).transpose()
+    });
+    written.await?
+}
+
 /// Returns whether a change of the document could exceed the limit. A `Site` and an override of one site
 /// affect one site.
 fn can_exceed(max_sites: MaxSites, document: &Document) -> bool {
@@ -98,18 +141,26 @@ struct Collected {
     plan: Plan,
     /// Warnings about the resource itself.
     warnings: Vec<String>,
+    limits: Limits,
     comparison: Comparison,
 }
 
 impl Collected {
     /// Plans a write and collects the inputs of the comparison, in one turn of the owner.
-    fn of(api: &Api, held: &Held, request: WriteRequest) -> Result<Self, StatusError> {
-        let (plan, warnings) = planned(api, held, request)?;
+    fn of(
+        api: &Api,
+        held: &Held,
+        request: WriteRequest,
+        asked: Option<MaxSites>,
+    ) -> Result<Self, StatusError> {
+        let limits = Limits::on(held, &request.document, asked)?;
+        let (mut plan, warnings) = planned(api, held, request)?;
+        let limits = plan.under(limits);
         let document = plan.document();
         let changed = vec![(document.clone(), plan.resource().cloned())];
         let comparison = Comparison::of(api, held, document.namespace(), changed);
         let comparison = comparison.map_err(StatusError::internal)?;
-        Ok(Self { plan, warnings, comparison })
+        Ok(Self { plan, warnings, limits, comparison })
     }
 }
 
@@ -120,6 +171,7 @@ fn planned(api: &Api, held: &Held, request: WriteRequest) -> Result<(Plan, Vec<S
     if let Some(resource) = plan.resource() {
         let of_variables = warnings::of_variables(api, held, plan.document(), resource);
         warnings.extend(of_variables.map_err(StatusError::internal)?);
+        warnings.extend(masks::warning(api, held, plan.document(), resource).map_err(StatusError::internal)?);
     }
     Ok((plan, warnings))
 }

@@ -5,10 +5,12 @@ use driftless_core::schema::names::check_label_key;
 use driftless_core::schema::validate_metadata;
 use driftless_fleet::desired::goal::{ADOPT, DELETE_CLAIMS, RECREATE, check_permit};
 use driftless_fleet::drift::{MODES, Rules};
+use driftless_fleet::hubs::site_limit::{LIMIT, PERMIT};
 use driftless_fleet::window::{FETCH_WINDOW, TIME_ZONE, WINDOW, Windows, setting};
 use serde_json::{Map, Value};
 
 use super::causes;
+use super::site_limits::MaxSites;
 use crate::http::status_error::{Cause, StatusError, named};
 use crate::metadata::is_reserved;
 
@@ -50,21 +52,23 @@ pub(super) fn check(document: &Document, live: Option<&Value>, resource: &Value)
     if found.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(document), found)) }
 }
 
-/// Checks changed labels and annotations that edges act on.
+/// Checks changed labels and annotations that nodes act on.
 fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = Cause> {
-    [WINDOW, FETCH_WINDOW, TIME_ZONE, MODES, ADOPT, RECREATE, DELETE_CLAIMS].into_iter().filter_map(
-        move |key| {
+    [WINDOW, FETCH_WINDOW, TIME_ZONE, MODES, ADOPT, RECREATE, DELETE_CLAIMS, LIMIT, PERMIT]
+        .into_iter()
+        .filter_map(move |key| {
             let text = setting(resource, key)
                 .filter(|text| live.and_then(|live| setting(live, key)) != Some(text))?;
             let why = match key {
                 WINDOW | FETCH_WINDOW => Windows::new(text, Some("UTC")).err(),
                 TIME_ZONE => Windows::new("always", Some(text)).err(),
                 MODES => Rules::parse(text).err(),
+                LIMIT => MaxSites::read(text).err(),
+                PERMIT => text.parse::<usize>().err().map(|_| format!("{text:?} is no number of sites")),
                 _ => check_permit(text).err(),
             };
             Some(cause("metadata", format!("{key}: {}", why?)))
-        },
-    )
+        })
 }
 
 fn cause(field: &str, message: impl Into<String>) -> Cause {

@@ -13,9 +13,10 @@ use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use super::next::{Next, next};
+use super::site_limits::Limits;
 use super::{
-    SERVER_METADATA, Wish, WriteOutcome, WriteRequest, check_may_write, enforcement, older_sites, refusal,
-    with_identity,
+    SERVER_METADATA, Wish, WriteOutcome, WriteRequest, check_may_write, enforcement, older_sites,
+    reason_with, refusal, with_identity,
 };
 use crate::Api;
 use crate::http::status_error::{Cause, StatusError, named};
@@ -86,6 +87,28 @@ impl Plan {
             Next::Resource(planned) => Some(planned.resource()),
             Next::Gone(_) => None,
         }
+    }
+
+    /// Returns the limits with the number in the resource's annotation. The reason records a number that can pass one.
+    pub(crate) fn under(&mut self, limits: Limits) -> Limits {
+        let annotated = self.resource().or(self.before.as_ref().map(|view| &*view.resource));
+        let limits = annotated.map_or(limits, |resource| limits.permitted_by(resource));
+        if let Some(words) = limits.record() {
+            self.reason = reason_with(&self.reason, &words);
+        }
+        limits
+    }
+
+    /// Returns whether the change can affect only sites that used the document at a log position.
+    pub(crate) fn keeps_to_users_at(&self, position: u64) -> bool {
+        let Some(before) = &self.before else { return self.document.kind() != Kind::Profile };
+        let is_same = |after: &Value| {
+            ["selector", "lifecycle", "revision"]
+                .iter()
+                .all(|field| before.resource["spec"][field] == after["spec"][field])
+        };
+        before.version <= position
+            && (self.document.kind() != Kind::Profile || self.resource().is_none_or(is_same))
     }
 
     /// Stages the change, in the turn of the owner that planned it. A dry run stages nothing.

@@ -18,7 +18,11 @@ use crate::resolution::impact::{Changed, Effect};
 /// Maximum length of a warning, in characters.
 const CHARS_MAX: usize = 1_000;
 /// Conditions of a resource that show a problem.
-const BAD: [&str; 2] = ["Ambiguous", "Failed"];
+const BAD: [&str; 3] = ["Ambiguous", "Failed", crate::fleet::masks::MASKED];
+
+/// Warning about a profile or an override without sites.
+pub(crate) const NO_SITE: &str =
+    "its selector matches no site; `driftless get sites --show-labels` shows their labels";
 
 /// Returns warnings about sites that a change leaves without a valid configuration: one sentence for each
 /// cause.
@@ -50,12 +54,14 @@ pub(crate) fn of_resource(
 ) -> Vec<String> {
     // A site may write any status, and one of another form has no conditions to warn of.
     let status = status.map_or_else(|| Status::deserialize(&resource["status"]), serde_json::from_str);
-    let conditions = status.unwrap_or_default().conditions.into_iter();
+    let conditions = status.unwrap_or_default().conditions;
+    let is_unmatched = resource["spec"]["selector"]["matchAll"] != true
+        && conditions.iter().any(|found| found.r#type == "Matched" && found.reason == "NothingMatched");
     let is_told = |kind: &str| kind == "Failed" && !of_sites.is_empty();
-    let bad = conditions.filter_map(|Condition { r#type: kind, status, message }| {
+    let bad = conditions.into_iter().filter_map(|Condition { r#type: kind, status, message, .. }| {
         (status == "True" && BAD.contains(&&*kind) && !is_told(&kind)).then(|| format!("{kind}: {message}"))
     });
-    let idle = of_profile(document, resource);
+    let idle = of_profile(document, resource).into_iter().chain(is_unmatched.then(|| NO_SITE.to_owned()));
     let name = format!("{}/{}", Served::by_kind(document.kind()).singular, document.name());
     of_sites.iter().cloned().chain(bad).chain(idle).map(|said| format!("{name}: {said}")).collect()
 }
@@ -72,6 +78,7 @@ struct Status {
 struct Condition {
     r#type: String,
     status: String,
+    reason: String,
     message: String,
 }
 

@@ -1,6 +1,8 @@
 //! Commands about the configurations of sites, and about the progress of changes.
 
+pub(in crate::cli) mod compare;
 pub(in crate::cli) mod drift;
+pub(in crate::cli) mod limit;
 pub(in crate::cli) mod overrides;
 pub(in crate::cli) mod render;
 pub(in crate::cli) mod resolve;

@@ -1,13 +1,16 @@
 //! The preview asks the node which sites a change would affect, and prints the answer.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use driftless_core::name::Kind;
 use driftless_core::schema;
+use driftless_fleet::hubs::site_limit::{PERMIT, permit};
 use serde_json::{Value, json};
 
-use crate::cli::arguments::Limit;
 use crate::cli::client::context::Session;
 use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
+use crate::cli::commands::fleet::limit;
 use crate::cli::failure::Failure;
 
 /// Most sites, paths or exceptions printed, each.
@@ -48,22 +51,35 @@ impl Planned {
         session: &Session,
         max_sites: Option<&str>,
     ) -> Result<Value, Failure> {
-        let mut body = json!({"namespace": session.namespace, "apply": self.apply, "delete": self.delete});
-        if let Some(max_sites) = max_sites {
-            body["maxSites"] = json!(max_sites);
-        }
-        session.post(&Query::new("/v1/impact"), &body).await
+        session.post(&Query::new("/v1/impact"), &self.question(session, max_sites)).await
+    }
+
+    fn question(&self, session: &Session, max_sites: Option<&str>) -> Value {
+        json!({"namespace": session.namespace, "apply": self.apply, "delete": self.delete, "maxSites": max_sites})
     }
 
     /// Refuses several changes that together affect too many sites. The node itself checks a single change when it
     /// makes it.
-    pub(in crate::cli) async fn check(&self, session: &Session, limit: &Limit) -> Result<(), Failure> {
-        match limit.max_sites() {
-            Some(max_sites) if self.apply.len() + self.delete.len() > 1 => {
-                self.impact(session, Some(max_sites)).await.map(drop)
-            }
-            _ => Ok(()),
+    pub(in crate::cli) async fn check(
+        &self,
+        session: &Session,
+        max_sites: Option<&str>,
+    ) -> Result<(), Failure> {
+        if self.apply.len() + self.delete.len() <= 1 {
+            return Ok(());
         }
+        let all = self.apply.iter().map(|resource| &resource["metadata"]).chain(&self.delete);
+        let namespaces = all.map(|named| named["namespace"].as_str().unwrap_or(&session.namespace));
+        let mut is_limited = max_sites.is_some();
+        for namespace in namespaces.collect::<BTreeSet<_>>() {
+            is_limited = is_limited || limit::of(session, namespace).await?.is_some();
+        }
+        if !is_limited {
+            return Ok(());
+        }
+        let mut question = self.question(session, max_sites);
+        question["check"] = json!(true);
+        session.post(&Query::new("/v1/impact"), &question).await.map(drop)
     }
 }
 
@@ -71,12 +87,15 @@ impl Planned {
 /// of a resource, and are left out.
 fn what_matters(resource: &Value) -> Value {
     let metadata = &resource["metadata"];
+    let permit: BTreeMap<_, _> =
+        permit(resource).map(|permit| (PERMIT, permit.to_string())).into_iter().collect();
     json!({
         "kind": resource["kind"],
         "metadata": {
             "namespace": metadata["namespace"],
             "name": metadata["name"],
             "labels": metadata["labels"].as_object().cloned().unwrap_or_default(),
+            "annotations": permit,
         },
         "spec": resource["spec"],
     })

@@ -1,6 +1,6 @@
 //! Formats tables and ages as kubectl does.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::note::steers;
 
@@ -53,6 +53,22 @@ pub fn render_table(table: &Value, style: TableStyle) -> Result<String, TableErr
         lines.push(namespace.into_iter().chain(shown).collect());
     }
     Ok(align(&lines))
+}
+
+/// Adds a column with the labels of each row, as kubectl shows them.
+pub(in crate::cli) fn add_labels(table: &mut Value) {
+    // Later events of a watch have no columns.
+    if let Some(columns) = table["columnDefinitions"].as_array_mut().filter(|columns| !columns.is_empty()) {
+        columns.push(json!({"name": "Labels", "type": "string"}));
+    }
+    for row in table["rows"].as_array_mut().into_iter().flatten() {
+        let labels = row["object"]["metadata"]["labels"].as_object().into_iter().flatten();
+        let labels: Vec<String> =
+            labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect();
+        if let Some(cells) = row["cells"].as_array_mut() {
+            cells.push(json!(if labels.is_empty() { "<none>".to_owned() } else { labels.join(",") }));
+        }
+    }
 }
 
 /// Aligns lines of cells, with at least three spaces between columns and none after the last.

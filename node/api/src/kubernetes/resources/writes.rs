@@ -15,11 +15,13 @@ use tracing::{Instrument as _, trace_span};
 use super::body::{self, Parsed, YAML};
 use super::list_json;
 use super::options::{Options, check_deletion};
+use crate::fleet::statuses::can_move;
 use crate::http::request::{self, ListQuery, ResourcePath, Target, WriteQuery};
 use crate::http::status_error::StatusError;
 use crate::kubernetes::feed::{Need, after_write};
 use crate::kubernetes::filter::{Filter, as_it_was};
 use crate::kubernetes::kinds::Subject;
+use crate::resolution::impact::{check_together, limits_in};
 use crate::write::blast_radius_limit::write_within;
 use crate::write::{UnknownFields, Wish, WriteOutcome, WriteRequest, warnings};
 use crate::{Api, Caller, Served};
@@ -229,11 +231,7 @@ pub(crate) async fn delete_collection(change: Change) -> Answer {
     let given = Change::resource(&headers, body).await?.value;
     check_deletion(&given)?;
     query.dry_run_also(&given["dryRun"]);
-    if query.max_sites()?.is_some() {
-        return Err(StatusError::bad_request(
-            "maxSites limits the change of one resource, not of a collection",
-        ));
-    }
+    let asked = query.max_sites()?;
     let target = path.target()?;
     let kind = target.served.kind;
     let namespace = target.namespace.clone().unwrap_or_default();
@@ -251,10 +249,15 @@ pub(crate) async fn delete_collection(change: Change) -> Answer {
             .filter_map(|object| Document::new(kind, &object.name.namespace, &object.name.name).ok())
             .collect()
     };
+    let limits = limits_in(&api, &namespace, asked).await?;
+    if limits.allowed(0).is_some() && can_move(kind, Kind::Site) {
+        let planned = selected.iter().map(|document| (document.clone(), None)).collect();
+        check_together(&api, &namespace, planned, limits).await?;
+    }
     let mut deleted = vec![];
     for document in selected {
         let request = options.request(&api, document, Wish::Delete, caller.clone(), &query).await?;
-        match write_within(&api, request, None).await {
+        match write_within(&api, request, asked).await {
             Ok(outcome) => deleted.push(as_it_was(&api, &outcome.view)),
             // Another client was faster.
             Err(error) if error.reason() == "NotFound" => {}
@@ -344,12 +347,12 @@ pub(crate) async fn new_write(
     })
 }
 
-/// Returns advice to use a hub, with the contexts that hubs issue for themselves.
+/// Returns advice to use a hub. It names no context, as the caller's kubeconfig may have none of a hub.
 async fn hub_hint(api: &Api) -> Result<String, StatusError> {
     let hubs = api.read(|held| held.names(Kind::Hub, None, &BTreeMap::new())).await?;
-    let contexts: Vec<String> = hubs.iter().map(|hub| format!("driftless-{}", hub.name())).collect();
-    if contexts.is_empty() {
-        return Ok("use the context of a hub".to_owned());
-    }
-    Ok(format!("use the context {}", contexts.join(" or ")))
+    let names: Vec<&str> = hubs.iter().map(Document::name).collect();
+    let hub = if names.is_empty() { "a hub".to_owned() } else { format!("the hub {}", names.join(" or ")) };
+    Ok(format!(
+        "write it at {hub}, where `driftless kubeconfig --user NAME --role operator` makes a kubeconfig"
+    ))
 }

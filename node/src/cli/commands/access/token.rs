@@ -84,7 +84,7 @@ pub struct Create {
     /// The region of the new node; the hub's unless given
     #[arg(long, value_name = "NAME")]
     pub region: Option<String>,
-    /// A label for a site that the join creates, as in class=store; may be repeated
+    /// A label that the first join gives the site, as in class=store; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
 }
@@ -136,6 +136,7 @@ impl Create {
         let request = self.request(&session.namespace)?;
         let Some(sites) = &self.sites else {
             let answer = session.post(&Query::new("/v1/tokens"), &request).await?;
+            warn(&answer);
             let id = answer["id"].as_str().unwrap_or_default();
             crate::cli::output::note::note(&format!(
                 "token {id}, valid until {}",
@@ -156,6 +157,7 @@ impl Create {
             let mut request = request.clone();
             request["site"] = json!(site);
             let answer = session.post(&Query::new("/v1/tokens"), &request).await?;
+            warn(&answer);
             let path = directory.join(format!("{site}.token"));
             write_private(&path, &format!("{}\n", text_of(&answer)?))?;
         }
@@ -210,6 +212,12 @@ impl Create {
             }
         }
         Ok(request)
+    }
+}
+
+fn warn(answer: &Value) {
+    if let Some(warning) = answer["warning"].as_str() {
+        crate::cli::output::note::note(&format!("Warning: {warning}"));
     }
 }
 

@@ -31,7 +31,7 @@ pub struct Render {
     pub format: Format,
     /// Print the configuration that the site runs, instead of the desired one
     ///
-    /// A node that knows only the hash of that configuration says so.
+    /// A hub finds that configuration in its history, by the hash that the site reports. It says so if it cannot.
     #[arg(long)]
     pub active: bool,
     /// Only the values below this path, as an application's chart takes them

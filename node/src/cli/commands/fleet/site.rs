@@ -1,5 +1,7 @@
 //! `site` replaces the machines of a site, and decommissions closed sites.
 
+use std::io::IsTerminal as _;
+
 use clap::Subcommand;
 use driftless_core::name::Kind;
 use serde_json::json;
@@ -18,6 +20,7 @@ use crate::cli::output::print;
 Examples:
   driftless site replace store-17 > token
   driftless edge --data-dir edge --join @token     on the new machine
+  driftless site decommission store-17 --dry-run
   driftless site decommission store-17 --reason 'lease ended'
   driftless history site/store-17                  says who decommissioned it, when and why")]
 pub enum Site {
@@ -55,6 +58,12 @@ pub enum Site {
         /// changes
         #[arg(long)]
         online: bool,
+        /// Do not ask for confirmation; the command asks only at a terminal
+        #[arg(long, short)]
+        yes: bool,
+        /// Check that the sites can be decommissioned, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         /// The reason, for the history
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
@@ -76,11 +85,25 @@ impl Site {
                 }
                 Create::of_site(name, uses, ttl).run(session).await
             }
-            Self::Decommission { names, online, reason } => {
+            Self::Decommission { names, online, yes, dry_run, reason } => {
                 let request = json!({
                     "sites": names, "namespace": session.namespace, "online": online, "reason": reason,
                 });
-                let answer = session.post(&Query::new("/v1/decommission"), &request).await?;
+                let path = Query::new("/v1/decommission");
+                if dry_run || (!yes && std::io::stdin().is_terminal()) {
+                    let mut trial = request.clone();
+                    trial["dryRun"] = json!(true);
+                    let answer = session.post(&path, &trial).await?;
+                    let rows = answer["decommissioned"].as_array().into_iter().flatten();
+                    let sites: Vec<&str> = rows.filter_map(|row| row["site"].as_str()).collect();
+                    if dry_run {
+                        return sites
+                            .iter()
+                            .try_for_each(|site| print::out(&format!("{site} decommissioned (dry run)\n")));
+                    }
+                    confirm(&sites)?;
+                }
+                let answer = session.post(&path, &request).await?;
                 for row in answer["decommissioned"].as_array().into_iter().flatten() {
                     let site = row["site"].as_str().unwrap_or("?");
                     let events = &row["events"];
@@ -91,5 +114,19 @@ impl Site {
                 Ok(())
             }
         }
+    }
+}
+
+/// Asks the person at the terminal.
+fn confirm(sites: &[&str]) -> Result<(), Failure> {
+    crate::cli::output::note::note(&format!(
+        "This drops all data and history of {} on every hub, for good. Type yes to go on:",
+        sites.join(", ")
+    ));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).map_err(|source| Failure::io("read", "the answer", source))?;
+    match answer.trim().eq_ignore_ascii_case("yes") {
+        true => Ok(()),
+        false => Err(Failure::Refused("the answer was not yes. Nothing was changed.".to_owned())),
     }
 }

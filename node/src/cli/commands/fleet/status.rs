@@ -12,6 +12,9 @@ use crate::cli::failure::Failure;
 use crate::cli::output::short::short;
 use crate::cli::output::{Output, print, render_objects};
 
+/// Age from which the reports of other hubs about their sites are marked as old.
+const OLD_MS: u64 = 5_000;
+
 /// Show the fleet at a glance: sites by freshness, peers, conflicts, and the progress of recent changes
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -32,11 +35,7 @@ impl Status {
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer.value], true, &output, false)?);
         }
-        let mut text = at_a_glance(&answer.value);
-        if let Some(as_of) = answer.headers.get("x-driftless-as-of").and_then(|value| value.to_str().ok()) {
-            text.push_str(&format!("As of:       {as_of}\n"));
-        }
-        print::out(&text)
+        print::out(&at_a_glance(&answer.value))
     }
 }
 
@@ -54,11 +53,10 @@ fn at_a_glance(status: &Value) -> String {
     let phases: Vec<String> =
         phases.into_iter().flatten().map(|(phase, count)| format!("{count} {phase}")).collect();
     let phases = if phases.is_empty() { String::new() } else { format!(": {}", phases.join(", ")) };
-    line("Sites", format!("{}{phases}", text(&status["sites"]["total"])));
-    if let Some(as_of_ms) = status["sites"]["asOf"].as_u64() {
-        let ago = human_duration(now_ms().saturating_sub(as_of_ms));
-        line("Heard as of", format!("{} ({ago} ago)", rfc3339(as_of_ms)));
-    }
+    let age_ms = status["sites"]["asOf"].as_u64().map(|as_of_ms| now_ms().saturating_sub(as_of_ms));
+    let old = age_ms.filter(|age_ms| *age_ms >= OLD_MS).map(human_duration);
+    let old = old.map(|ago| format!("; some as a hub reported them {ago} ago")).unwrap_or_default();
+    line("Sites", format!("{}{phases}{old}", text(&status["sites"]["total"])));
     for hub in status["hubs"].as_array().into_iter().flatten() {
         let heard_ms = hub["lastHeard"].as_u64();
         let ago = heard_ms.map(|heard_ms| human_duration(now_ms().saturating_sub(heard_ms)));
@@ -87,7 +85,7 @@ fn at_a_glance(status: &Value) -> String {
         let wave = rollout["wave"].as_str().map_or_else(String::new, |wave| format!(" at {wave}"));
         line("Rollout", format!("{name} in {namespace}: {phase}{wave}"));
     }
-    if let Some(contact_ms) = status["lastContact"].as_u64() {
+    if let Some(contact_ms) = status["lastContact"].as_u64().filter(|_| status["role"] != "hub") {
         let ago = human_duration(now_ms().saturating_sub(contact_ms));
         line("Hub heard", format!("{} ({ago} ago)", rfc3339(contact_ms)));
     }
@@ -147,7 +145,7 @@ fn change_line(change: &Value) -> String {
         namespace => format!(" in {namespace}"),
     };
     format!(
-        "{}/{}{namespace} {} {age} ago by {}: held by {} of {} sites, applied by {}{unknown}",
+        "{}/{}{namespace} {} written {age} ago by {}: held by {} of {} sites, applied by {}{unknown}",
         text("kind").to_lowercase(),
         text("name"),
         short(&text("event")),
@@ -178,7 +176,8 @@ mod tests {
         assert!(shown.starts_with("Node:        eu-1 (hub)\n"), "{shown}");
         assert!(shown.contains("Sites:       3: 2 Fresh, 1 Lost\n"), "{shown}");
         assert!(shown.contains("Other hub:   us-1 (us): Unknown, never heard\n"), "{shown}");
-        let change = "profile/base 0123456789ab 5s ago by mia: held by 2 of 3 sites, applied by 1, 1 unknown";
+        let change =
+            "profile/base 0123456789ab written 5s ago by mia: held by 2 of 3 sites, applied by 1, 1 unknown";
         assert!(shown.contains(&format!("Change:      {change}\n")), "{shown}");
         assert!(shown.contains("Condition:   SameKeyTwice: two\n"), "{shown}");
     }

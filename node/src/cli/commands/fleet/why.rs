@@ -38,13 +38,15 @@ pub struct Why {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  driftless why-not profile/store-base site/depot-3
-  driftless why-not profile/store-base site/depot-3 --at 2h")]
+  driftless why-not site/depot-3 profile/store-base
+  driftless why-not site/depot-3 profile/store-base --at 2h
+
+The site comes first, as with `why`. The other order works too. Of two names without kinds, the first is the profile.")]
 pub struct WhyNot {
-    /// profile/NAME
-    pub profile: String,
     /// site/NAME
     pub site: String,
+    /// profile/NAME
+    pub profile: String,
     /// Explain the state at that time: a time, a duration before now, or an event
     #[arg(long, value_name = "TIME|AGO|EVENT")]
     pub at: Option<String>,
@@ -64,8 +66,11 @@ impl Why {
 
 impl WhyNot {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let profile = parse_of_kind(&self.profile, Kind::Profile)?;
-        let site = parse_of_kind(&self.site, Kind::Site)?;
+        let parse = |site, profile| {
+            Ok::<_, Failure>((parse_of_kind(site, Kind::Site)?, parse_of_kind(profile, Kind::Profile)?))
+        };
+        let (site, profile) =
+            parse(&self.profile, &self.site).or_else(|_| parse(&self.site, &self.profile))?;
         let path = Query::new("/v1/why-not").with("site", &site).with("namespace", &session.namespace);
         let path = path.with("profile", &profile).with_some("at", self.at.as_deref());
         show(session, path, self.output.as_deref(), text::why_not).await

@@ -77,7 +77,10 @@ fn wide(history: &Value) -> Vec<Vec<String>> {
     let line = |entry: &Value| {
         let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
         let why = if entry["why"].is_string() { format!(" ({})", text("why")) } else { String::new() };
-        let effect = format!("{}{why}", effect(entry));
+        let lost = entry["lost"].as_array().into_iter().flatten().filter_map(|lost| lost["path"].as_str());
+        let lost: Vec<String> = lost.map(dotted).collect();
+        let lost = if lost.is_empty() { String::new() } else { format!(" (at {})", lost.join(", ")) };
+        let effect = format!("{}{why}{lost}", effect(entry));
         vec![
             text("time"),
             text("by"),
@@ -91,10 +94,11 @@ fn wide(history: &Value) -> Vec<Vec<String>> {
     std::iter::once(header).chain(entries.map(line)).collect()
 }
 
-/// Returns the effect of an event as one word.
+/// Returns the effect of an event as one word. A write that lost at a path names the winner.
 pub(super) fn effect(entry: &Value) -> String {
-    match entry["needsNewerVersion"].as_bool() {
-        Some(true) => "NeedsNewerVersion".to_owned(),
+    match (entry["needsNewerVersion"].as_bool(), entry["lost"][0]["to"].as_str()) {
+        (Some(true), _) => "NeedsNewerVersion".to_owned(),
+        (_, Some(winner)) => format!("LostTo:{}", short(winner)),
         _ => entry["effect"].as_str().unwrap_or_default().to_owned(),
     }
 }

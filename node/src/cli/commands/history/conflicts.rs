@@ -18,6 +18,8 @@ use crate::cli::output::{Output, print, render_objects};
 ///
 /// Two people can change one field while their nodes are disconnected. One value then wins, and every node picks this
 /// winner. The other value stays listed until a later change whose author had seen it, or until you acknowledge it.
+///
+/// The list also has values of the centre that a site's local override hides, as Masked. They stay until that ends.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -231,6 +233,13 @@ pub(in crate::cli::commands) fn lines(answer: &Value) -> Vec<Vec<String>> {
                 ]);
             }
         }
+    }
+    for mask in answer["masked"].as_array().into_iter().flatten() {
+        let [site, path, object] =
+            ["site", "path", "object"].map(|key| mask[key].as_str().unwrap_or_default());
+        let (name, won, lost) =
+            (format!("override/{site}.local"), mask["local"].to_string(), mask["hidden"].to_string());
+        lines.push([&name, path, "Masked", &won, site, &lost, object, "-", "-"].map(str::to_owned).to_vec());
     }
     if !lines.is_empty() {
         let header = ["NAME", "PATH", "KIND", "WON", "BY", "LOST", "BY", "TIME", "EVENT"];

@@ -34,6 +34,9 @@ pub struct Revert {
     /// Also revert paths that others have changed since
     #[arg(long)]
     pub force: bool,
+    /// Refuse a change of more sites than this; a number also passes the namespace's limit
+    #[arg(long, value_name = "NUMBER|PERCENT")]
+    pub max_sites: Option<String>,
     /// The reason and the dry run.
     #[command(flatten)]
     pub intent: Intent,
@@ -47,7 +50,9 @@ impl Revert {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
         let path = self.intent.on(Query::new("/v1/revert").segment(&self.event));
-        let path = path.with_some("force", self.force.then_some("true"));
+        let path = path
+            .with_some("force", self.force.then_some("true"))
+            .with_some("maxSites", self.max_sites.as_deref());
         let answer = session.post(&path, &Value::Null).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
@@ -59,6 +64,10 @@ impl Revert {
         }
         if self.intent.dry_run().is_some() {
             print::out(&unified("now", "reverted", &shown(&answer["before"]), &shown(&answer["after"])))?;
+        }
+        if let Some(sites) = answer["sites"].as_u64() {
+            let sites = if sites == 1 { "1 site".to_owned() } else { format!("{sites} sites") };
+            crate::cli::output::note::note(&format!("This changes the configuration of {sites}."));
         }
         print::out(&format!(
             "{} reverted {}{}{}\n",

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::Session;
+use crate::cli::commands::fleet::limit;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 use send::Outcome;
@@ -91,6 +92,9 @@ pub struct Import {
     /// The number of requests that may be under way
     #[arg(long, value_name = "N", default_value_t = REQUESTS)]
     pub concurrency: usize,
+    /// Refuse a file that changes more sites than this; a number also passes the namespace's limit
+    #[arg(long, value_name = "NUMBER|PERCENT")]
+    pub max_sites: Option<String>,
     /// The reason and the dry run.
     #[command(flatten)]
     pub intent: Intent,
@@ -102,8 +106,10 @@ impl Import {
         let options = self.options(&session.namespace)?;
         let concurrency = self.concurrency.clamp(1, REQUESTS_MAX);
         let mut refused = 0;
+        let is_limited = self.max_sites.is_some() || limit::of(session, &session.namespace).await?.is_some();
         for file in &self.files {
             let sender = Sender::new(session, self.intent.reason.as_deref(), self.intent.dry_run());
+            let sender = if is_limited { sender.limited(self.max_sites.as_deref()) } else { sender };
             let done = import_file(&sender, file, format, &options, concurrency).await?;
             print::out(&format!("{}{}\n", done.summary(file), self.intent.suffix()))?;
             refused += done.refused();
@@ -194,7 +200,14 @@ pub(in crate::cli) async fn import_file(
             run(&file, format, &options, &mut |resource| drop(queue.blocking_send(resource)))
         })
     };
-    let read = futures_util::stream::poll_fn(|context| resources.poll_recv(context));
+    let mut read = futures_util::stream::poll_fn(|context| resources.poll_recv(context));
+    // Under a limit, the node judges the whole file before it gets any of it.
+    let mut whole = vec![];
+    if sender.is_limited() {
+        whole = read.by_ref().collect().await;
+        sender.check(&whole).await?;
+    }
+    let read = futures_util::stream::iter(whole).chain(read);
     let mut sent = read.map(|resource| sender.send(resource)).buffer_unordered(concurrency);
     let mut counts: BTreeMap<(&'static str, Outcome), u64> = BTreeMap::new();
     let mut total = 0u64;

@@ -72,9 +72,7 @@ impl Apply {
         });
         let total = manifests.len();
         let mut steps = steps(session, manifests).await?;
-        if self.limit.max_sites().is_some() {
-            planned(&steps, self.rollout).check(session, &self.limit).await?;
-        }
+        planned(&steps, self.rollout).check(session, self.limit.max_sites()).await?;
         if total > TOLD_MAX {
             steps.retain(|step| !step.is_done || (self.rollout && step.can_move()));
         }

@@ -48,7 +48,7 @@ impl Delete {
         let targets = self.targets(session).await?;
         let mut planned = Planned::default();
         targets.iter().for_each(|(resource, namespace, name)| planned.delete(*resource, namespace, name));
-        planned.check(session, &self.removal.limit).await?;
+        planned.check(session, self.removal.limit.max_sites()).await?;
         let intent = &self.removal.intent;
         let send = async |(resource, namespace, name): &Target| {
             let path = resource.path(Some(namespace), Some(name));

@@ -10,7 +10,7 @@ use crate::cli::client::context::Session;
 use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Named, Resource, parse_named};
 use crate::cli::failure::Failure;
-use crate::cli::output::table::TableStyle;
+use crate::cli::output::table::{TableStyle, add_labels};
 use crate::cli::output::{Output, SortBy, print, render_answer, render_objects};
 
 /// Show resources
@@ -70,6 +70,9 @@ pub struct Shown {
     /// Print no header line
     #[arg(long)]
     pub no_headers: bool,
+    /// Add a last column with the labels
+    #[arg(long)]
+    pub show_labels: bool,
     /// Include metadata.managedFields, in json and yaml
     #[arg(long)]
     pub show_managed_fields: bool,
@@ -88,8 +91,8 @@ impl Get {
             let [one] = named.as_slice() else {
                 return Err(Failure::Usage("-w follows one kind, or one resource".to_owned()));
             };
-            let (resource, path) = self.watched(session, one);
-            return watch::follow(session, resource, path, &output, self.style(&output)).await;
+            let path = self.watched(session, one);
+            return watch::follow(session, path, &output, self.style(&output), self.shown.show_labels).await;
         }
         let (answers, missing) = self.answers(session, &named, &output).await?;
         if !answers.is_empty() || missing.is_empty() {
@@ -180,6 +183,9 @@ impl Get {
             if several {
                 name_rows(resource, &mut table);
             }
+            if self.shown.show_labels {
+                add_labels(&mut table);
+            }
             let gap = if shown > 0 { "\n" } else { "" };
             shown += 1;
             print::out(&format!("{gap}{}", render_answer(table, output, sort_by, self.style(output))?))?;
@@ -206,12 +212,12 @@ impl Get {
         }
     }
 
-    fn watched(&self, session: &Session, named: &Named) -> (Resource, Query) {
+    fn watched(&self, session: &Session, named: &Named) -> Query {
         match named {
-            Named::All(resource) => (*resource, self.collection(session, *resource)),
+            Named::All(resource) => self.collection(session, *resource),
             Named::One(resource, name) => {
                 let path = resource.path(Some(&session.namespace), None);
-                (*resource, path.with("fieldSelector", &format!("metadata.name={name}")))
+                path.with("fieldSelector", &format!("metadata.name={name}"))
             }
         }
     }

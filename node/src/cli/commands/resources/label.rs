@@ -100,7 +100,7 @@ impl Change {
             }
             steps.push((target, change));
         }
-        planned.check(session, &self.limit).await?;
+        planned.check(session, self.limit.max_sites()).await?;
         let send = async |((resource, namespace, name), change): &(Target, Option<Value>)| {
             let Some(change) = change else { return Ok(format!("not {done}")) };
             let path = self.limit.on(self.intent.on(resource.path(Some(namespace), Some(name))));

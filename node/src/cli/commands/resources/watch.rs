@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 use crate::cli::client::Ask;
 use crate::cli::client::context::Session;
 use crate::cli::client::query::Query;
-use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
-use crate::cli::output::table::{TableStyle, render_table};
+use crate::cli::output::table::{TableStyle, add_labels, render_table};
 use crate::cli::output::{Output, print, render_answer, render_objects};
 
 /// Pause before the command resumes a watch that the node ended.
@@ -22,12 +21,14 @@ const FOLLOW_THE_CLOCK: [&str; 3] = ["Age", "Last-Seen", "As-Of"];
 /// Prints a selection of resources and follows it until the user stops the command.
 pub(in crate::cli::commands) async fn follow(
     session: &Session,
-    _resource: Resource,
     path: Query,
     output: &Output,
     style: TableStyle,
+    show_labels: bool,
 ) -> Result<(), Failure> {
-    let list = session.list(&path, output.wants_table()).await?;
+    let mut list = session.list(&path, output.wants_table()).await?;
+    let label = |table: &mut Value| (show_labels && output.wants_table()).then(|| add_labels(table));
+    label(&mut list);
     let mut version = version_of(&list)?;
     let mut screen = Screen { output, style, widest: Vec::new(), clocks: Vec::new(), told: BTreeMap::new() };
     screen.list(list)?;
@@ -36,7 +37,7 @@ pub(in crate::cli::commands) async fn follow(
         let following = following.with("resourceVersion", &version);
         let ask = Ask::get(following.as_str()).as_table(output.wants_table());
         let mut lines = session.client.lines(ask).await?;
-        while let Some(event) = lines.next().await? {
+        while let Some(mut event) = lines.next().await? {
             if event["type"] == "ERROR" && event["object"]["code"] == 410 {
                 // The node restarted, or keeps no older changes. Without a version, it sends the present state.
                 version.clear();
@@ -50,6 +51,7 @@ pub(in crate::cli::commands) async fn follow(
                 version = newer;
             }
             if event["type"] != "BOOKMARK" {
+                label(&mut event["object"]);
                 screen.event(event)?;
             }
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use driftless_core::replica::merge_patch;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
@@ -10,6 +11,7 @@ use crate::cli::client::ClientError;
 use crate::cli::client::context::Session;
 use crate::cli::client::resource_names::{Resource, of_manifest};
 use crate::cli::failure::Failure;
+use crate::cli::manifest::preview::Planned;
 use crate::cli::manifest::three_way;
 
 /// The result for one resource.
@@ -40,6 +42,8 @@ pub(in crate::cli) struct Sender<'a> {
     session: &'a Session,
     reason: Option<&'a str>,
     dry_run: Option<&'static str>,
+    is_limited: bool,
+    max_sites: Option<&'a str>,
     /// The existing resources, listed once for each kind and namespace.
     known: Mutex<BTreeMap<(&'static str, String), Known>>,
 }
@@ -50,7 +54,41 @@ impl<'a> Sender<'a> {
         reason: Option<&'a str>,
         dry_run: Option<&'static str>,
     ) -> Self {
-        Self { session, reason, dry_run, known: Mutex::default() }
+        Self { session, reason, dry_run, is_limited: false, max_sites: None, known: Mutex::default() }
+    }
+
+    /// Makes the import keep to the namespace's limit, and to the user's.
+    pub(super) fn limited(self, max_sites: Option<&'a str>) -> Self {
+        Self { is_limited: true, max_sites, ..self }
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
+    /// Refuses resources that together change too many sites. The node judges new apps and releases one by one.
+    pub(super) async fn check(&self, all: &[Value]) -> Result<(), Failure> {
+        let mut planned = Planned::default();
+        for wanted in all {
+            // Sending names what is incomplete.
+            let Ok((resource, namespace, name)) = of_manifest(wanted) else { continue };
+            let known = self.known(resource, namespace.as_deref().unwrap_or(&self.session.namespace)).await?;
+            match known.get(&name) {
+                None if matches!(resource.kind, "Profile" | "Override") => {
+                    planned.change(resource, &Value::Null, wanted.clone())
+                }
+                None => {}
+                Some(live) => {
+                    let Some(patch) = patch(live, wanted) else { continue };
+                    let mut would_be = live.clone();
+                    merge_patch(&mut would_be, &patch);
+                    (would_be["apiVersion"], would_be["kind"]) =
+                        (wanted["apiVersion"].clone(), wanted["kind"].clone());
+                    planned.change(resource, live, would_be);
+                }
+            }
+        }
+        planned.check(self.session, self.max_sites).await
     }
 
     /// Sends one resource. A refusal by the node is a result, and any other error ends the import.
@@ -79,7 +117,10 @@ impl<'a> Sender<'a> {
         wanted: &Value,
     ) -> Result<Outcome, Failure> {
         let parameters = |query: crate::cli::client::query::Query| {
-            query.with_some("reason", self.reason).with_some("dryRun", self.dry_run)
+            query
+                .with_some("reason", self.reason)
+                .with_some("dryRun", self.dry_run)
+                .with_some("maxSites", self.max_sites)
         };
         let known = self.known(resource, namespace).await?;
         let Some(live) = known.get(name) else {
@@ -104,26 +145,7 @@ impl<'a> Sender<'a> {
         live: &Value,
         wanted: &Value,
     ) -> Result<Outcome, Failure> {
-        // An import only sets values and removes none, so it ignores the manifest that `apply` remembers.
-        let bare = json!({
-            "apiVersion": live["apiVersion"],
-            "kind": live["kind"],
-            "metadata": {
-                "name": live["metadata"]["name"],
-                "namespace": live["metadata"]["namespace"],
-                "labels": live["metadata"]["labels"],
-                "annotations": without_last_applied(&live["metadata"]["annotations"]),
-            },
-            "spec": live["spec"],
-        });
-        let mut wanted = wanted.clone();
-        // A list states kind and version once, and not in its items.
-        for key in ["apiVersion", "kind"] {
-            if bare[key].is_null() {
-                wanted.as_object_mut().map(|fields| fields.remove(key));
-            }
-        }
-        match three_way::patch(&bare, &wanted) {
+        match patch(live, wanted) {
             None => Ok(Outcome::Unchanged),
             Some(patch) => self.session.merge_patch(&path, &patch).await.map(|_| Outcome::Configured),
         }
@@ -148,6 +170,30 @@ impl<'a> Sender<'a> {
         known.insert(key, Arc::clone(&found));
         Ok(found)
     }
+}
+
+/// Returns the patch that gives a resource the imported values, unless it has them.
+fn patch(live: &Value, wanted: &Value) -> Option<Value> {
+    // An import only sets values and removes none, so it ignores the manifest that `apply` remembers.
+    let bare = json!({
+        "apiVersion": live["apiVersion"],
+        "kind": live["kind"],
+        "metadata": {
+            "name": live["metadata"]["name"],
+            "namespace": live["metadata"]["namespace"],
+            "labels": live["metadata"]["labels"],
+            "annotations": without_last_applied(&live["metadata"]["annotations"]),
+        },
+        "spec": live["spec"],
+    });
+    let mut wanted = wanted.clone();
+    // A list states kind and version once, and not in its items.
+    for key in ["apiVersion", "kind"] {
+        if bare[key].is_null() {
+            wanted.as_object_mut().map(|fields| fields.remove(key));
+        }
+    }
+    three_way::patch(&bare, &wanted)
 }
 
 fn without_last_applied(annotations: &Value) -> Value {

@@ -1,0 +1,57 @@
+//! The sites that a change of a profile, or of an override with a selector, is for.
+//!
+//! Every site of the namespace gets such a change. Only those matter that it selects, or selected before.
+
+use driftless_core::document::DELETED_PATH;
+use driftless_core::event::{Event, Operation};
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::before;
+use driftless_core::resolve::Reach;
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use serde_json::Value;
+
+use crate::fleet::resolved_site::Resolved;
+use crate::history::provenance::is_related;
+
+/// The paths that decide which sites a resource is for.
+const DECIDING: [&str; 2] = ["/spec/selector", "/spec/lifecycle"];
+
+/// A resource's spec now, and before a change of whom it selects.
+pub(super) struct Selection {
+    document: Document,
+    specs: Vec<Value>,
+}
+
+impl Selection {
+    /// Returns `None` for a change that is for all sites of its scope.
+    pub(super) fn of(held: &Held, event: &Event) -> Result<Option<Self>, StoreError> {
+        let document = event.header().document.clone();
+        let changes = |is: &dyn Fn(&str) -> bool| event.operations().iter().map(Operation::path).any(is);
+        let selects = document.kind() == Kind::Profile
+            || (document.kind() == Kind::Override && document.owner().is_none());
+        // A pinned revision has a selector of its own.
+        if !selects || changes(&|path| path == "/spec/revision") {
+            return Ok(None);
+        }
+        let mut views: Vec<_> = held.get(&document)?.into_iter().collect();
+        let decides =
+            |path: &str| path == DELETED_PATH || DECIDING.iter().any(|deciding| is_related(path, deciding));
+        if !event.header().dependencies.is_empty() && changes(&decides) {
+            let Ok(past) = before(&held.history(&document)?, &event.id()) else { return Ok(None) };
+            views.extend(past.and_then(|past| past.view(&document)));
+        }
+        Ok(Some(Self { specs: views.iter().map(|view| view.resource["spec"].clone()).collect(), document }))
+    }
+
+    /// Returns a test of sites.
+    pub(super) fn test(&self) -> impl Fn(&Resolved) -> bool {
+        let (name, is_profile) = (self.document.name(), self.document.kind() == Kind::Profile);
+        let reach = |spec| if is_profile { Reach::of_profile(spec) } else { Reach::of_override(name, spec) };
+        let reaches: Vec<Reach<'_>> = self.specs.iter().map(reach).collect();
+        move |site| {
+            (is_profile && site.outcome.profiles.iter().any(|profile| profile == name))
+                || reaches.iter().any(|reach| reach.includes(&site.facts.subject()))
+        }
+    }
+}

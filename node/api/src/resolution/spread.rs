@@ -1,0 +1,91 @@
+//! `GET /v1/spread` returns the values that the sites of a namespace have at a path, each with its sites.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::{Extension, State};
+use axum::http::Uri;
+use driftless_core::resolve::path::Path;
+use driftless_core::resolve::resolve;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::access::{check_reading_in, check_reading_site};
+use crate::fleet::resolved_site::{Resolved, active_hash};
+use crate::fleet::resolved_sites::every_site;
+use crate::http::request;
+use crate::http::status_error::StatusError;
+use crate::threads::blocking;
+use crate::{Api, Caller};
+
+#[derive(Deserialize)]
+struct Question {
+    path: String,
+    namespace: Option<String>,
+}
+
+/// The sites with one value.
+#[derive(Default)]
+struct Sites<'a> {
+    value: Option<&'a Value>,
+    desired: Vec<&'a str>,
+    running: Vec<&'a str>,
+}
+
+/// Answers `{values: [{value, desired, running}], unknown}`. `value` is absent for sites without the path.
+///
+/// A site reports the hash of what it runs. The node knows the values of each hash that some site should run now. Other
+/// sites are `unknown`.
+pub(crate) async fn values(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let question: Question = request::query(&uri)?;
+    let namespace = question.namespace.unwrap_or_else(|| api.local().namespace.clone());
+    check_reading_in(&caller, Some(&namespace))?;
+    let path =
+        Path::parse(&question.path).map_err(|error| StatusError::bad_request(format!("path: {error}")))?;
+    let (every, inputs) = (every_site(&api, &namespace).await?, api.desired(&namespace).await?);
+    let answer = blocking(move || {
+        let readable =
+            every.values().filter(|site| check_reading_site(&api, &caller, &site.facts.document).is_ok());
+        let sites: Vec<&Resolved> = readable.map(|site| &**site).collect();
+        let resolving = sites.iter().filter(|site| site.outcome.failed.is_none());
+        let samples: BTreeMap<&str, &Resolved> =
+            resolving.map(|site| (&*site.outcome.config_hash, *site)).collect();
+        let (inputs, pointer) = (inputs.of_many(), path.to_pointer());
+        let value_of = |site: &Resolved| {
+            // A write may have come between the two reads. So the hash is that of this resolution.
+            let mut resolution = resolve(&inputs.inputs(&site.facts));
+            (resolution.config_hash, resolution.values.pointer_mut(&pointer).map(Value::take))
+        };
+        grouped(&sites, &samples.into_values().map(value_of).collect())
+    });
+    answer.await.map(Json)
+}
+
+fn grouped(sites: &[&Resolved], by_hash: &BTreeMap<String, Option<Value>>) -> Value {
+    let mut groups: BTreeMap<Option<String>, Sites<'_>> = BTreeMap::new();
+    let mut unknown = vec![];
+    for site in sites {
+        let name = site.facts.document.name();
+        for (hash, is_running) in
+            [(Some(&*site.outcome.config_hash), false), (active_hash(&site.facts), true)]
+        {
+            let Some(value) = hash.and_then(|hash| by_hash.get(hash)) else {
+                unknown.extend(is_running.then_some(name));
+                continue;
+            };
+            let group = groups.entry(value.as_ref().map(Value::to_string)).or_default();
+            group.value = value.as_ref();
+            if is_running { &mut group.running } else { &mut group.desired }.push(name);
+        }
+    }
+    let row = |Sites { value, desired, running }| {
+        let mut row = json!({"desired": desired, "running": running});
+        value.into_iter().for_each(|value: &Value| row["value"] = value.clone());
+        row
+    };
+    json!({"values": groups.into_values().map(row).collect::<Value>(), "unknown": unknown})
+}

@@ -1,0 +1,135 @@
+//! The limits on the sites that a change may reach: that of its client, and that of its namespace.
+
+use driftless_core::name::{Document, Kind};
+use driftless_fleet::held::Held;
+use driftless_fleet::hubs::site_limit::{self, LIMIT, PERMIT, PROFILE};
+use serde_json::Value;
+
+use crate::http::status_error::StatusError;
+
+/// Minimum of a percentage, in sites. So a small fleet may be changed as a whole.
+const SITES_MIN: usize = 10;
+
+/// Maximum number of sites that a write may change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MaxSites {
+    Count(usize),
+    /// A percentage of the sites in the affected namespaces, but at least [`SITES_MIN`].
+    Percent(u8),
+}
+
+impl MaxSites {
+    /// Parses a client's limit. A missing text means no limit.
+    pub(crate) fn parse(text: Option<&str>) -> Result<Option<Self>, StatusError> {
+        let read =
+            |text| Self::read(text).map_err(|why| StatusError::bad_request(format!("maxSites: {why}")));
+        text.filter(|text| !text.is_empty()).map(read).transpose()
+    }
+
+    /// Parses `10` or `25%`.
+    pub(crate) fn read(text: &str) -> Result<Self, String> {
+        let parsed = match text.strip_suffix('%') {
+            Some(percent) => percent.parse().ok().filter(|percent| *percent <= 100).map(Self::Percent),
+            None => text.parse().ok().map(Self::Count),
+        };
+        parsed.ok_or_else(|| format!("{text:?} is neither a count nor a percentage such as 25%"))
+    }
+
+    fn of(self, sites: usize) -> usize {
+        match self {
+            Self::Count(count) => count,
+            Self::Percent(percent) => (sites.saturating_mul(percent.into()) / 100).max(SITES_MIN),
+        }
+    }
+
+    /// Refuses a change of more sites than a client allows. `first` names some of them.
+    pub(crate) fn check(self, changed: usize, sites: usize, first: &[String]) -> Result<(), StatusError> {
+        let limit = self.of(sites);
+        if changed <= limit {
+            return Ok(());
+        }
+        let advice = format!("--yes or --max-sites {changed}");
+        Err(refusal((changed, sites, first), &format!("at most {limit} may change"), &advice))
+    }
+}
+
+/// The limits on one change.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Limits {
+    pub(crate) asked: Option<MaxSites>,
+    pub(crate) of_namespace: Option<MaxSites>,
+    /// The number that passes the namespace's limit.
+    permit: Option<usize>,
+}
+
+impl Limits {
+    /// Reads the limit of a namespace. One that cannot be read refuses the change.
+    pub(crate) fn of(held: &Held, namespace: &str, asked: Option<MaxSites>) -> Result<Self, StatusError> {
+        let profile = Document::new(Kind::Profile, namespace, PROFILE).ok();
+        let view = profile.map_or(Ok(None), |profile| held.get(&profile)).map_err(StatusError::internal)?;
+        let text = view.as_ref().and_then(|view| site_limit::limit(&view.resource));
+        let of_namespace = text.map(MaxSites::read).transpose().map_err(|why| {
+            StatusError::too_many_sites(format!(
+                "the limit of the namespace {namespace} cannot be read ({LIMIT} of profile/{PROFILE}): {why}. \
+                 Nothing was changed. Set it again with `driftless limit`"
+            ))
+        })?;
+        let permit = if let Some(MaxSites::Count(count)) = asked { Some(count) } else { None };
+        Ok(Self { asked, of_namespace, permit })
+    }
+
+    /// Reads the limits on a change of one document. Sites write only about themselves, and operators may mend the limit.
+    pub(crate) fn on(held: &Held, document: &Document, asked: Option<MaxSites>) -> Result<Self, StatusError> {
+        let concerns_sites = matches!(
+            document.kind(),
+            Kind::Profile | Kind::Override | Kind::App | Kind::Release | Kind::Site
+        );
+        let is_limit = document.kind() == Kind::Profile && document.name() == PROFILE;
+        match concerns_sites && !document.is_site_written() {
+            true if is_limit => {
+                Self::of(held, document.namespace(), asked).or(Ok(Self { asked, ..Self::default() }))
+            }
+            true => Self::of(held, document.namespace(), asked),
+            false => Ok(Self { asked, ..Self::default() }),
+        }
+    }
+
+    /// Adds the number in a resource's annotation.
+    pub(crate) fn permitted_by(self, resource: &Value) -> Self {
+        Self { permit: self.permit.max(site_limit::permit(resource)), ..self }
+    }
+
+    /// Returns the words that record the number in the history, if it can pass a limit.
+    pub(crate) fn record(self) -> Option<String> {
+        self.of_namespace.and(self.permit).map(|permit| format!("[max-sites {permit}]"))
+    }
+
+    /// Returns how many of so many sites may change; `None` for any number.
+    pub(crate) fn allowed(self, sites: usize) -> Option<usize> {
+        let of_namespace = self.of_namespace.map(|limit| limit.of(sites).max(self.permit.unwrap_or(0)));
+        self.asked.map(|asked| asked.of(sites)).into_iter().chain(of_namespace).min()
+    }
+
+    /// Refuses a change of too many sites.
+    pub(crate) fn check(self, changed: usize, sites: usize, first: &[String]) -> Result<(), StatusError> {
+        let limit = self.of_namespace.map_or(usize::MAX, |limit| limit.of(sites));
+        if changed > limit.max(self.permit.unwrap_or(0)) {
+            let advice = format!("--max-sites {changed}, or the annotation {PERMIT}: \"{changed}\"");
+            return Err(refusal((changed, sites, first), &format!("the namespace allows {limit}"), &advice));
+        }
+        self.asked.map_or(Ok(()), |asked| asked.check(changed, sites, first))
+    }
+}
+
+fn refusal((changed, sites, first): (usize, usize, &[String]), limit: &str, advice: &str) -> StatusError {
+    let more = match changed.saturating_sub(first.len()) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    StatusError::too_many_sites(format!(
+        "this would change what {changed} of {sites} sites should run, and {limit}: {}{more}. Nothing was changed. \
+         Check the change with `driftless diff`, then add {advice}. `driftless apply --rollout` changes a profile or an \
+         app in waves",
+        first.join(", ")
+    ))
+}

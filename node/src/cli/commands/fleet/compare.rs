@@ -1,0 +1,136 @@
+//! `values` shows which sites have which value, and `compare` how two sites differ.
+
+use clap::Args;
+use driftless_core::name::Kind;
+use serde_json::Value;
+
+use crate::cli::client::Ask;
+use crate::cli::client::context::Session;
+use crate::cli::client::query::Query;
+use crate::cli::client::resource_names::parse_of_kind;
+use crate::cli::failure::Failure;
+use crate::cli::manifest::arguments::{ValueError, parse_assignment};
+use crate::cli::output::note::note;
+use crate::cli::output::table::align;
+use crate::cli::output::text_diff::unified;
+use crate::cli::output::{Output, print, render_objects};
+
+/// Most sites that a line names.
+const NAMED_MAX: usize = 3;
+
+/// Show the values that sites have at a path, or the sites that have one value
+///
+/// A site counts as running a value once it has reported a configuration with it. The node knows the configurations
+/// that some site should run now. For a site with another one, ask `driftless render site/NAME --active`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  driftless values pos.replicas
+  driftless values pos.replicas=4
+  driftless values pos.image -o json")]
+pub struct Values {
+    /// A path of the sites' values; with =VALUE, list each site that has this value
+    #[arg(value_name = "PATH[=VALUE]")]
+    pub path: String,
+    /// yaml, json or jsonpath=TEMPLATE
+    #[arg(long, short, value_name = "FORM")]
+    pub output: Option<String>,
+}
+
+impl Values {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let output = Output::parse(self.output.as_deref().unwrap_or_default())?;
+        let (path, wanted) = match parse_assignment(&self.path) {
+            Err(ValueError::NotAnAssignment { .. }) => (self.path, None),
+            parsed => parsed.map(|(path, value)| (path, Some(value)))?,
+        };
+        let query = Query::new("/v1/spread").with("path", &path).with("namespace", &session.namespace);
+        let mut answer = session.get(&query).await?;
+        if let (Some(wanted), Some(values)) = (&wanted, answer["values"].as_array_mut()) {
+            values.retain(|row| row.get("value") == Some(wanted));
+        }
+        if !output.wants_table() {
+            return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
+        }
+        let unknown = names(&answer["unknown"]);
+        if !unknown.is_empty() {
+            note(&format!("The node does not know what {} sites run: {}", unknown.len(), some_of(&unknown)));
+        }
+        let rows = answer["values"].as_array().map_or(&[][..], Vec::as_slice);
+        let lines = match (rows, wanted) {
+            ([], _) => {
+                note("No sites found.");
+                return Ok(());
+            }
+            ([row, ..], Some(_)) => by_site(row),
+            _ => by_value(rows),
+        };
+        print::out(&align(&lines))
+    }
+}
+
+fn by_value(rows: &[Value]) -> Vec<Vec<String>> {
+    let line = |row: &Value| {
+        let (desired, running) = (names(&row["desired"]), names(&row["running"]));
+        let value = row.get("value").map_or_else(|| "<none>".to_owned(), Value::to_string);
+        vec![value, desired.len().to_string(), running.len().to_string(), some_of(&desired)]
+    };
+    let header = ["VALUE", "DESIRED", "RUNNING", "SITES"].map(str::to_owned).to_vec();
+    std::iter::once(header).chain(rows.iter().map(line)).collect()
+}
+
+fn by_site(row: &Value) -> Vec<Vec<String>> {
+    let mut sites = std::collections::BTreeMap::new();
+    for (column, list) in ["desired", "running"].into_iter().enumerate() {
+        names(&row[list]).into_iter().for_each(|site| sites.entry(site).or_insert(["-"; 2])[column] = "True");
+    }
+    let lines = sites.into_iter().map(|(site, [desired, running])| [site, desired, running]);
+    std::iter::once(["SITE", "DESIRED", "RUNNING"])
+        .chain(lines)
+        .map(|line| line.map(str::to_owned).to_vec())
+        .collect()
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+fn some_of(names: &[&str]) -> String {
+    let more = if names.len() > NAMED_MAX { ", …" } else { "" };
+    format!("{}{more}", names[..names.len().min(NAMED_MAX)].join(", "))
+}
+
+/// Show how the configurations of two sites differ
+///
+/// Exit code 0: no difference; 1: some differences; more than 1: an error.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  driftless compare site/store-17 site/store-18
+  driftless compare site/store-17 site/store-18 --active")]
+pub struct Compare {
+    /// site/NAME
+    pub site: String,
+    /// site/NAME
+    pub other: String,
+    /// Compare what the sites run, instead of what they should run
+    #[arg(long)]
+    pub active: bool,
+}
+
+impl Compare {
+    /// Runs the comparison, and returns whether something differs.
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<bool, Failure> {
+        let shown = async |site: &str| -> Result<(String, String), Failure> {
+            let site = parse_of_kind(site, Kind::Site)?;
+            let query = Query::new("/v1/render").with("site", &site).with("namespace", &session.namespace);
+            let query = query.with("format", "json").with_some("active", self.active.then_some("true"));
+            let config = session.client.json(Ask::get(query.as_str())).await?;
+            let parts = serde_json::json!({"apps": config["apps"], "values": config["values"]});
+            Ok((format!("site/{site}"), crate::cli::yaml::to_yaml(&parts)))
+        };
+        let ((name, text), (other_name, other_text)) = (shown(&self.site).await?, shown(&self.other).await?);
+        print::out(&unified(&name, &other_name, &text, &other_text))?;
+        Ok(text != other_text)
+    }
+}
