@@ -1,5 +1,6 @@
 //! The machines and disks below nodes: their failures, and what a write asks of them.
 
+mod clocks;
 mod costs;
 mod crash;
 mod full_disk;

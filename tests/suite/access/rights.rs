@@ -327,6 +327,7 @@ fn example(route: &Route, node: &str, event: &str) -> Example {
     assert!(!path.contains('{'), "give an example for {}", route.path);
     let query = match path.as_str() {
         "/v1/render" => "?site=store-01&namespace=acme&format=yaml".to_owned(),
+        "/v1/spread" => "?namespace=acme&path=a".to_owned(),
         "/v1/why" => "?site=store-01&namespace=acme&path=a".to_owned(),
         "/v1/why-not" => "?site=store-01&namespace=acme&profile=there".to_owned(),
         "/v1/audit" | "/v1/conflicts" | "/v1/tokens" | "/v1/access" if route.method == "GET" => {

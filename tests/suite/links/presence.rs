@@ -83,7 +83,10 @@ fn reports_at_a_hub_that_is_cut_off_get_no_younger() {
     assert_eq!(presence(&fleet, "hub-us"), told);
     assert_eq!(presence(&fleet, "hub-eu")["asOf"], Value::Null, "that hub hears the site");
     let status = fleet.cli("hub-us", &["status"]).ok().stdout;
-    assert!(status.contains("Heard as of:") && status.contains("hub-eu (eu): Stale, heard"), "{status}");
+    assert!(
+        status.contains("some as a hub reported them") && status.contains("hub-eu (eu): Stale, heard"),
+        "{status}"
+    );
     let peers = fleet.cli("hub-us", &["peers"]).ok().stdout;
     assert!(peers.contains("LAST-HEARD") && peers.contains("CutByOperator"), "{peers}");
     fleet.heal("hub-us");

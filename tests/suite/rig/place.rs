@@ -1,8 +1,11 @@
 //! The place of a node: this machine, or a network namespace behind a virtual cable.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use driftless_core::testing::skipped;
 
 use super::driftless;
 
@@ -16,12 +19,14 @@ pub(crate) struct Place {
     pub(crate) address: IpAddr,
     /// Most open files of a program at this place; the machine's limit unless given.
     files_max: Option<u32>,
+    /// The library of `faketime`, and the file from which it reads the time.
+    clock: Option<(PathBuf, PathBuf)>,
 }
 
 impl Default for Place {
     /// Returns this machine's loopback.
     fn default() -> Self {
-        Self { namespace: None, address: Ipv4Addr::LOCALHOST.into(), files_max: None }
+        Self { namespace: None, address: Ipv4Addr::LOCALHOST.into(), files_max: None, clock: None }
     }
 }
 
@@ -31,8 +36,24 @@ impl Place {
         Self { files_max: Some(files_max), ..Self::default() }
     }
 
+    /// Returns this machine, with a clock that a file sets in the format of `faketime`. Returns `None` without that.
+    pub(crate) fn with_clock(file: &Path) -> Option<Self> {
+        let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+        if !Path::new(&library).exists() {
+            skipped("faketime", &format!("{library} is missing"));
+            return None;
+        }
+        Some(Self { clock: Some((library.into(), file.to_owned())), ..Self::default() })
+    }
+
     /// Returns a command that starts the binary under test at this place.
     pub(crate) fn command(&self) -> Command {
+        if let Some((library, file)) = &self.clock {
+            let mut command = Command::new(driftless());
+            command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", file);
+            command.env("FAKETIME_NO_CACHE", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            return command;
+        }
         if let Some(files_max) = self.files_max {
             let mut command = Command::new("sh");
             command.args(["-c", &format!("ulimit -n {files_max}; exec \"$0\" \"$@\"")]).arg(driftless());
@@ -61,6 +82,7 @@ impl Cable {
             namespace: Some(format!("driftless-{}-{number}-{end}", std::process::id())),
             address: Ipv4Addr::new(10, 77, 0, end).into(),
             files_max: None,
+            clock: None,
         };
         // From here on, dropping the value removes everything made so far.
         let cable = Self { ends: [end(1), end(2)] };
