@@ -132,7 +132,7 @@ fn wait_and_trace_speak_of_the_sites_that_a_profile_selects_or_selected() {
     fleet.apply(HUB, &small).ok();
     fleet.cli(HUB, &words("wait profile/small --for=condition=Applied --timeout 60s")).ok();
     let counted = || {
-        let progress = fleet.cli(HUB, &words("get --raw /v1/progress/profile/default/small")).ok().json();
+        let progress = fleet.cli(HUB, &words("get --raw /v1/progress/profiles/default/small")).ok().json();
         assert_eq!(
             fleet.json(HUB, &words("trace profile/small"))["counts"]["interested"],
             progress["interested"]
