@@ -36,7 +36,10 @@ impl Operator {
     }
 
     pub(crate) async fn post(&self, plural: &str, resource: Value) -> anyhow::Result<Value> {
-        Ok(self.client.json(Ask::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource)).await?)
+        // Most profiles of a workload select no site, and `json` would print a warning for each.
+        let created =
+            self.client.text(Ask::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource)).await?;
+        Ok(serde_json::from_str(&created)?)
     }
 
     /// Sends a merge patch, and receives the answer without parsing it.

@@ -242,7 +242,11 @@ impl<S: System> Run<S> {
             }
         };
         let kill = async {
-            sleep(sizes.calm).await;
+            // A busy machine may need longer than one pause for the first write.
+            let started = Instant::now();
+            while acknowledged.iter().all(|value| value.get() == 0) && started.elapsed() < PATIENCE / 2 {
+                sleep(sizes.calm).await;
+            }
             system.kill().await
         };
         let writers = timeout(PATIENCE, join_all(acknowledged.iter().enumerate().map(write)));
