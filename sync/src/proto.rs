@@ -32,8 +32,8 @@
 //! from there. A sender that cannot show the past of its events is at fault. A node also asks in this way for what its
 //! own store lost: see [`Engine::ask_for_missing`].
 //!
-//! Hubs also tell each other which sites they have sessions with: see [`presence`]. Nodes of one site tell each other
-//! whether they have a session with a hub.
+//! Hubs also tell each other which sites they have sessions with: see [`presence`]. They add which of these are behind:
+//! see [`SiteLag`]. Nodes of one site tell each other whether they have a session with a hub.
 //!
 //! # Flow
 //! Scopes go in the order fleet, profiles, sites, catalog, whatever was committed first. Frames of a session stay in
@@ -148,6 +148,7 @@ pub use presence::{Heard, HubPresence, Lease, Presence};
 pub use reason::{Reason, Violation};
 pub use refusals::{Claimed, Refused, RefusedFor, RefusedLog};
 pub use session::SessionId;
+pub use session::site_lag::SiteLag;
 pub use status::{Condition, Counters, CutTarget, PeerState, PeerStatus};
 
 // The paths of the first release. Programs that use them keep compiling.

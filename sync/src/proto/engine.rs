@@ -11,6 +11,7 @@
 //! | `Gate` | cuts, allowances and refusals |
 //! | `Away` | what peers held that are away |
 //! | `Teller` | leases of sites, and what other hubs know of them |
+//! | `Reporter` | which sites of a hub are behind |
 //! | `Repair` | searches for what the own store lost |
 //! | `Conditions` | what an operator should know |
 //! | `Uplink` | what the other nodes of the site know of this node's uplink |
@@ -28,6 +29,7 @@ mod intake;
 mod interest;
 mod repair;
 mod sessions;
+mod site_lag;
 pub(super) mod status;
 #[cfg(test)]
 mod tests;
@@ -47,6 +49,7 @@ use self::gate::Gate;
 use self::intake::Intake;
 use self::repair::Repair;
 use self::sessions::Sessions;
+use self::site_lag::Reporter;
 use self::uplink::Uplink;
 use super::frame::inquiry::Answer;
 use super::frame::{Ask, Frame, Hello};
@@ -108,6 +111,7 @@ pub struct Engine {
     gate: Gate,
     away: Away,
     presence: Teller,
+    reporter: Reporter,
     repair: Repair,
     conditions: Conditions,
     uplink: Uplink,
@@ -126,6 +130,7 @@ impl Engine {
             gate: Gate::default(),
             away: Away::default(),
             presence: Teller::default(),
+            reporter: Reporter::default(),
             repair: Repair::default(),
             conditions: Conditions::default(),
             uplink: Uplink::default(),
@@ -159,11 +164,14 @@ impl Engine {
             Input::Connected { session, peer } => self.connected(session, peer, replica, out),
             Input::Frame { session, bytes } => {
                 let handled = self.frame(session, &bytes, replica, out);
-                self.sessions.get_mut(session).into_iter().for_each(|session| session.say_covered(out));
+                if let Some(session) = self.sessions.get_mut(session) {
+                    session.say_covered(out);
+                    self.reporter.touch(session, &self.node);
+                }
                 self.conclude(session, handled, out)?;
             }
             Input::Closed { session, reason, silent_ms } => {
-                self.forget(session, &Reason::Peer(reason), silent_ms);
+                self.forget(session, &Reason::Peer(reason), silent_ms, out);
             }
             Input::Tick => self.tick(out),
             Input::Committed { changed } => self.committed(&changed, replica, out)?,
@@ -177,6 +185,7 @@ impl Engine {
         let sender = &mut self.exchange.sender;
         sender.pump(work_bytes_max, &mut self.sessions, &self.node, replica, out)?;
         sender.drop_passed(&self.sessions, self.intake.uncommitted());
+        self.plan_reports();
         // This comes last. Ahead of `committed`, it would keep the vectors of after the commit as those of before.
         self.away.settle_unknown(&mut self.exchange.holdings, &self.node, replica);
         Ok(())
@@ -233,12 +242,34 @@ impl Engine {
                 self.end(id, violation.into(), out);
             }
         }
+        self.tell_hubs(out);
+    }
+
+    /// Tells the hubs whose time has come of the leases that changed, and then of the sites that are behind.
+    fn tell_hubs(&mut self, out: &mut Vec<Output>) {
+        let mut told = vec![];
         self.sessions.each_hub(|session| {
+            let is_due = session.telling.due_ms().is_some();
             let page = self.presence.due(&mut session.telling, &self.node);
             if !page.is_empty() {
                 session.send(&Frame::Presence(page), Class::Control, out);
             }
+            told.extend((is_due && session.telling.due_ms().is_none()).then_some(session.id));
         });
+        if !told.is_empty() && self.reports() {
+            self.reporter.report(&told, &mut self.sessions, &self.exchange.holdings, out);
+        }
+    }
+
+    fn plan_reports(&mut self) {
+        if self.reports() {
+            self.reporter.plan(&mut self.sessions, &self.node);
+        }
+    }
+
+    /// Tells whether this node has sites to report on.
+    fn reports(&self) -> bool {
+        self.node.is_hub() && self.presence.has_sites()
     }
 
     /// Ends sessions whose peer does not answer, and renews allowances. This happens once a minute.
@@ -284,6 +315,8 @@ impl Engine {
             for id in interested {
                 let Some(session) = self.sessions.get_mut(id) else { continue };
                 self.exchange.push(session, &news, &self.node);
+                self.reporter.touch(session, &self.node);
+                site_lag::committed(session, scope, &self.exchange.holdings);
                 later_ms.into_iter().for_each(|until_ms| self.exchange.sender.pause(session, until_ms));
             }
         }
@@ -346,10 +379,14 @@ impl Engine {
             Frame::Cells(cells) => exchange.cells(session, cells, node, replica, out)?,
             Frame::More { cells } => send_cells(session, cells, None, out)?,
             Frame::Found(found) => exchange.found(session, found, node, replica, out)?,
-            Frame::Page { scopes, last } => exchange.page(session, (scopes, last), replica, out)?,
+            Frame::Page { scopes, last } => exchange.page(session, (scopes, last), node, replica, out)?,
             Frame::Interest { added, removed } => self.interest_changed(id, added, &removed, replica, out)?,
             Frame::Announce(entries) => exchange.announced(session, entries, node, replica)?,
-            Frame::Presence(told) => self.presence.take(&session.peer, told, node)?,
+            Frame::Presence(told) => {
+                told.iter().for_each(|told| session.reports.doubt(&told.site));
+                self.presence.take((&session.peer, session.boot()), told, node)?;
+            }
+            Frame::Behind(sites) => site_lag::take(session, sites, &exchange.holdings, node)?,
             Frame::Uplink(has_uplink) => uplink::take(session, has_uplink, node)?,
             Frame::Inquiry { number, question } => {
                 let answer =

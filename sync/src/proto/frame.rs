@@ -10,6 +10,7 @@
 
 mod cells;
 pub mod codec;
+mod hello;
 pub(super) mod inquiry;
 pub(super) mod presence;
 
@@ -110,6 +111,8 @@ pub enum Frame {
     Announce(Vec<(Scope, Vector)>),
     /// Between hubs: what the sender's own sessions tell of sites.
     Presence(Vec<Told>),
+    /// Between hubs: the connected sites that lack something which the sender holds. `None` if they are too many.
+    Behind(Option<Vec<Scope>>),
     /// Between nodes of one site: whether the sender has a session with a hub.
     Uplink(bool),
     /// A hub asks another how far events have come.
@@ -149,8 +152,13 @@ impl Frame {
             Self::Answer { .. } => true,
             Self::Hello(_) | Self::Events { .. } | Self::Interest { .. } | Self::Announce(_) => false,
             Self::Presence(_) | Self::Uplink(_) | Self::Inquiry { .. } => false,
-            Self::Bye { .. } | Self::Unknown { .. } => false,
+            Self::Behind(_) | Self::Bye { .. } | Self::Unknown { .. } => false,
         }
+    }
+
+    /// Whether this may tell a hub that the sender holds more events, or has other sites. [`Frame::Behind`] follows.
+    pub(crate) fn outdates_behind(&self) -> bool {
+        !matches!(self, Self::Behind(_) | Self::Inquiry { .. } | Self::Answer { .. } | Self::Unknown { .. })
     }
 }
 
@@ -248,6 +256,7 @@ const TYPE_PRESENCE: u8 = 20;
 const TYPE_UPLINK: u8 = 21;
 const TYPE_INQUIRY: u8 = 22;
 const TYPE_ANSWER: u8 = 23;
+const TYPE_BEHIND: u8 = 24;
 const CHECK_BYTES: usize = 4;
 
 /// Length in bytes of the first frame in `bytes`, its prefix included, once the prefix is there.
@@ -271,7 +280,7 @@ pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
     let mut body = Writer::default();
     let code = match frame {
         Frame::Hello(hello) => {
-            encode_hello(&mut body, hello);
+            hello::encode(&mut body, hello);
             TYPE_HELLO
         }
         Frame::Vector { scope, vector, ask } => {
@@ -331,6 +340,10 @@ pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
         Frame::Presence(page) => {
             presence::encode(&mut body, page);
             TYPE_PRESENCE
+        }
+        Frame::Behind(sites) => {
+            presence::encode_behind(&mut body, sites.as_deref());
+            TYPE_BEHIND
         }
         Frame::Uplink(has_uplink) => {
             body.byte(u8::from(*has_uplink));
@@ -402,7 +415,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(u64, Frame), DecodeError> {
 
 fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> {
     Ok(match code {
-        TYPE_HELLO => Frame::Hello(decode_hello(reader)?),
+        TYPE_HELLO => Frame::Hello(hello::decode(reader)?),
         TYPE_VECTOR => {
             let scope = decode_scope(reader)?;
             let ask = match reader.byte("vector ask")? {
@@ -455,6 +468,7 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
             Frame::Announce(entries.collect::<Result<_, DecodeError>>()?)
         }
         TYPE_PRESENCE => Frame::Presence(presence::decode(reader)?),
+        TYPE_BEHIND => Frame::Behind(presence::decode_behind(reader)?),
         TYPE_UPLINK => match reader.byte("uplink")? {
             0 => Frame::Uplink(false),
             1 => Frame::Uplink(true),
@@ -470,68 +484,6 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
         }
         code => Frame::Unknown { code },
     })
-}
-
-fn encode_hello(body: &mut Writer, hello: &Hello) {
-    for version in [hello.protocol.0, hello.protocol.1, hello.schema.0, hello.schema.1] {
-        body.varint(u64::from(version));
-    }
-    body.fixed(&hello.fleet.0);
-    body.fixed(&hello.boot.0);
-    match &hello.interest {
-        Interest::All => body.byte(0),
-        Interest::Scopes(scopes) => {
-            body.byte(1);
-            body.varint(scopes.len() as u64);
-            scopes.iter().for_each(|scope| body.text(scope.as_str()));
-        }
-    }
-    match &hello.holdings {
-        Holdings::Root(digest) => {
-            body.byte(0);
-            body.fixed(digest);
-        }
-        Holdings::Scopes(scopes) => {
-            body.byte(1);
-            body.varint(scopes.len() as u64);
-            scopes.iter().for_each(|held| held.encode(body));
-        }
-    }
-    // Nodes of the first release skip what follows here.
-    if hello.knows_entries || hello.offers_blobs {
-        body.byte(hello.knows_entries.into());
-    }
-    if hello.offers_blobs {
-        body.byte(1);
-    }
-}
-
-fn decode_hello(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
-    let mut version =
-        || u32::try_from(reader.varint("version")?).map_err(|_| DecodeError { what: "version", at: 0 });
-    let protocol = (version()?, version()?);
-    let schema = (version()?, version()?);
-    let fleet = FleetId(reader.fixed("hello fleet")?);
-    let boot = Boot(reader.fixed("hello boot")?);
-    let interest = match reader.byte("hello interest")? {
-        0 => Interest::All,
-        1 => {
-            let count = reader.count(INTEREST_SCOPES_MAX, "hello interest")?;
-            Interest::Scopes((0..count).map(|_| decode_scope(reader)).collect::<Result<_, _>>()?)
-        }
-        _ => return Err(reader.fault("hello interest")),
-    };
-    let holdings = match reader.byte("hello digests")? {
-        0 => Holdings::Root(reader.fixed("hello root")?),
-        1 => {
-            let count = reader.count(INTEREST_SCOPES_MAX, "hello digests")?;
-            Holdings::Scopes((0..count).map(|_| Held::decode(reader)).collect::<Result<_, _>>()?)
-        }
-        _ => return Err(reader.fault("hello digests")),
-    };
-    let knows_entries = reader.remaining() > 0 && reader.byte("hello entries")? == 1;
-    let offers_blobs = reader.remaining() > 0 && reader.byte("hello blobs")? == 1;
-    Ok(Hello { protocol, schema, fleet, boot, interest, holdings, knows_entries, offers_blobs })
 }
 
 /// Encodes tags or items.

@@ -182,6 +182,16 @@ impl Teller {
         &self.known
     }
 
+    /// Gives the run of a hub whose leases this node knows.
+    pub(crate) fn boot_of(&self, hub: PeerId) -> Option<Boot> {
+        self.known.hubs.get(&hub).map(|hub| hub.boot)
+    }
+
+    /// Tells whether a site has or had a lease at this node.
+    pub(crate) fn has_sites(&self) -> bool {
+        !self.known.own.is_empty()
+    }
+
     /// Notes that a session is live, so that its peer is present. Another hub has to hear who else is. Returns whether
     /// the lease of a site has changed.
     pub(crate) fn begin(
@@ -285,14 +295,16 @@ impl Teller {
     /// Takes what a hub tells of its sites.
     pub(crate) fn take(
         &mut self,
-        peer: &PeerInfo,
+        (peer, boot): (&PeerInfo, Option<Boot>),
         told: Vec<Told>,
         node: &ThisNode,
     ) -> Result<(), Violation> {
         if !peer.kind.is_hub() || !node.is_hub() {
             return Err(Violation::Turn("presence"));
         }
-        let Some(hub) = self.known.hubs.get_mut(&PeerId(peer.key)) else { return Ok(()) };
+        // Two runs of one hub have other sites. The run that greeted last counts.
+        let hub = self.known.hubs.get_mut(&PeerId(peer.key)).filter(|hub| Some(hub.boot) == boot);
+        let Some(hub) = hub else { return Ok(()) };
         let sites = Arc::make_mut(&mut hub.sites);
         for Told { site, silent_ms } in told {
             let lease = match silent_ms {

@@ -9,6 +9,7 @@ pub(super) mod inquiries;
 pub(super) mod queue;
 pub(super) mod replies;
 pub(super) mod scopes;
+pub(super) mod site_lag;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use super::session::inquiries::Inquiries;
 use super::session::queue::{InFlight, Places, Queue};
 use super::session::replies::Replies;
 use super::session::scopes::{Scopes, Stage};
+use super::session::site_lag::Reports;
 use super::status::{PeerState, PeerStatus};
 use super::this_node::ThisNode;
 
@@ -94,6 +96,8 @@ pub(crate) struct Session {
     pub(crate) gossip: Gossip,
     /// Hub to hub: how much of the own presence was told.
     pub(crate) telling: Telling,
+    /// Hub to hub: which sites are behind.
+    pub(crate) reports: Reports,
     /// Hub to hub: questions about other peers.
     inquiries: Inquiries,
     /// Between nodes of a site: whether the peer says that it has a session with a hub.
@@ -124,6 +128,7 @@ impl Session {
             searches_left: limits.restarts_per_minute,
             gossip: Gossip::default(),
             telling: Telling::default(),
+            reports: Reports::default(),
             inquiries: Inquiries::default(),
             has_uplink: false,
         }
@@ -269,6 +274,7 @@ impl Session {
 impl Session {
     /// Sends one frame that is not events.
     pub(crate) fn send(&mut self, frame: &Frame, class: Class, out: &mut Vec<Output>) {
+        self.reports.is_owed |= frame.outdates_behind();
         self.send_bytes(frame::encode(self.next_sent, frame), class, out);
     }
 
@@ -291,6 +297,7 @@ impl Session {
         if self.queue.in_flight().is_empty() {
             self.owed_since_ms = now_ms;
         }
+        self.reports.is_owed = true;
         self.queue.sent(InFlight { number: self.next_sent, bytes: bytes.len(), sent_ms: now_ms, heads });
         self.send_bytes(bytes, class, out);
     }
@@ -303,6 +310,7 @@ impl Session {
             return Err(Violation::Order { expected: self.next_received, found: number });
         }
         self.next_received += 1;
+        self.reports.is_coming |= frame.outdates_behind();
         if frame.is_answer() {
             self.owed_since_ms = now_ms;
         }
@@ -357,6 +365,11 @@ impl Session {
     /// Tells whether the peer said what it holds of a scope, or was found to hold what this node does.
     pub(crate) fn is_compared(&self, scope: &Scope) -> bool {
         self.is_live() && !self.scopes.stage(scope).is_comparing() && self.finding.is_none()
+    }
+
+    /// Tells whether the two sides still compare some scope.
+    pub(crate) fn is_comparing(&self) -> bool {
+        !self.scopes.differing().is_empty() || self.finding.is_some()
     }
 
     /// Tells whether this node still has to learn which scopes differ. An acceptor hears that from the
@@ -498,9 +511,7 @@ impl Session {
         let is_sending = !self.queue.pending().is_empty() || !self.queue.in_flight().is_empty();
         let state = match self.phase {
             Phase::Greeting { .. } => PeerState::Greeting,
-            Phase::Live { .. } if differing > 0 || self.finding.is_some() => {
-                PeerState::Comparing { scopes: differing }
-            }
+            Phase::Live { .. } if self.is_comparing() => PeerState::Comparing { scopes: differing },
             Phase::Live { .. } if is_sending => PeerState::Sending,
             Phase::Live { .. } => PeerState::InSync,
         };

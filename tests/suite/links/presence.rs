@@ -56,14 +56,15 @@ fn a_site_that_was_in_sync_is_not_once_there_is_news() {
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     let waits = ["wait", SITE, "--for=condition=Synced", "--timeout"];
-    fleet.cli("hub-us", &[&waits[..], &["30s"]].concat()).ok();
-    fleet.node("store-01").signal("STOP");
-    let labels = ["patch", SITE, "-p", "{metadata: {labels: {news: \"1\"}}}"];
-    fleet.cli("hub-us", &labels).ok();
-    let outcome = fleet.cli("hub-us", &[&waits[..], &["0"]].concat());
-    fleet.node("store-01").signal("CONT");
-    assert_ne!(outcome.code, 0, "it has not heard of its label: {outcome:?}");
-    fleet.cli("hub-us", &[&waits[..], &["30s"]].concat()).ok();
+    for hub in ["hub-us", "hub-eu"] {
+        fleet.cli(hub, &[&waits[..], &["30s"]].concat()).ok();
+        fleet.node("store-01").signal("STOP");
+        fleet.cli(hub, &["label", SITE, &format!("news={hub}"), "--overwrite"]).ok();
+        let outcomes = ["0", "2s"].map(|timeout| fleet.cli(hub, &[&waits[..], &[timeout]].concat()));
+        fleet.node("store-01").signal("CONT");
+        assert!(outcomes.iter().all(|outcome| outcome.code != 0), "it lacks its label: {hub} {outcomes:?}");
+        fleet.cli(hub, &[&waits[..], &["30s"]].concat()).ok();
+    }
 }
 
 #[test]

@@ -5,13 +5,14 @@
 //! [`Pulse`](driftless_sync::quic::Pulse).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_api::Presence;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_fleet::clock::now_ms;
-use driftless_sync::proto::{self, Lease, PeerId, PeerState, PeerStatus};
+use driftless_sync::proto::{self, Lease, PeerId, PeerState, PeerStatus, SiteLag};
 
 use crate::Runtime;
 use crate::owner::Node;
@@ -32,6 +33,8 @@ pub(crate) struct Presences {
     wall_ms: u64,
     /// Sites that have or had a session with this node.
     links: BTreeMap<Scope, Link>,
+    /// What other hubs reported of their sites, by the name of the hub.
+    lags: BTreeMap<String, Arc<SiteLag>>,
     /// Times at which connected hubs were last heard, in milliseconds since 1970.
     hubs: BTreeMap<Author, u64>,
     /// Time at which this node, or another one of its site, last heard a hub, in milliseconds since 1970.
@@ -87,7 +90,8 @@ impl Presences {
         let position = node.replica.position();
         let known = node.engine.presence().clone();
         let (links, hubs) = Default::default();
-        let mut presences = Self { known, position, engine_ms, wall_ms, links, hubs, hub_ms: None };
+        let lags = node.engine.site_lags();
+        let mut presences = Self { known, position, engine_ms, wall_ms, links, lags, hubs, hub_ms: None };
         for peer in node.engine.peers() {
             let heard_ms = peer.session.map(|session| wall_ms.saturating_sub(node.silent_ms(session)));
             let Some(site) = peer.peer.kind.own_scope() else {
@@ -142,7 +146,15 @@ impl Presences {
         match &presence.hub {
             None => Presence { synced: link.synced, why: link.why, ..presence },
             Some(hub) if heard.lease.is_connected() => {
-                Presence { why: Some(format!("connected to {hub}; ask it")), ..presence }
+                let synced = self.lags.get(hub).map(|lag| lag.is_synced(&scope));
+                let why = match synced {
+                    Some(true) => None,
+                    Some(false) => Some(format!("events are on their way through {hub}")),
+                    None => Some(format!(
+                        "connected to {hub}, which does not report whether its sites are in sync"
+                    )),
+                };
+                Presence { synced, why, ..presence }
             }
             Some(hub) => Presence { why: Some(format!("last heard by {hub}; not connected")), ..presence },
         }

@@ -7,7 +7,7 @@ use driftless_core::store::StoreError;
 use super::Engine;
 use super::gate::{is_enrolled, why_revoked};
 use crate::proto::frame::Frame;
-use crate::proto::interest::{Class, PeerInfo, SessionId};
+use crate::proto::interest::{Class, PeerId, PeerInfo, SessionId};
 use crate::proto::output::Output;
 use crate::proto::presence::signed;
 use crate::proto::reason::{Fault, Reason};
@@ -113,14 +113,15 @@ impl Engine {
         if !matches!(reason, Reason::Peer(_)) {
             session.send(&Frame::Bye { code, reason: text.clone() }, Class::Control, out);
         }
-        self.forget(id, &reason, 0);
+        self.forget(id, &reason, 0, out);
         out.push(Output::Close { session: id, code, reason: text });
     }
 
     /// Removes a session and remembers why it ended. Its peer had been silent for `silent_ms`.
-    pub(super) fn forget(&mut self, id: SessionId, reason: &Reason, silent_ms: u64) {
+    pub(super) fn forget(&mut self, id: SessionId, reason: &Reason, silent_ms: u64, out: &mut Vec<Output>) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.intake.forget(id);
+        self.reporter.forget(id, &mut self.sessions);
         self.exchange.sender.forget(&session);
         self.runs_changed(session.peer.key);
         let heard_ms = signed(self.node.now_ms).saturating_sub(signed(silent_ms));
@@ -129,7 +130,20 @@ impl Engine {
             let is_changed = self.presence.end(&session.peer, heard_ms, is_last, &self.node);
             self.presence_changed(is_changed);
         }
+        let key = session.peer.key;
         self.away.remember(session, (reason, heard_ms), &self.node, &self.exchange.holdings);
+        self.end_unheard_runs(key, out);
+    }
+
+    /// Ends the sessions with a hub whose copy has gone. This node knows only the leases of the copy, and a new session
+    /// brings the right ones.
+    fn end_unheard_runs(&mut self, key: Author, out: &mut Vec<Output>) {
+        let Some(boot) = self.presence.boot_of(PeerId(key)).filter(|_| self.node.is_hub()) else { return };
+        let live = || self.sessions.with_key(key).filter(|session| session.is_live());
+        if live().all(|session| session.boot() != Some(boot)) {
+            let unheard: Vec<SessionId> = live().map(|session| session.id).collect();
+            unheard.into_iter().for_each(|id| self.end(id, Reason::Replaced, out));
+        }
     }
 
     /// Follows a change in the live sessions with a key.

@@ -271,7 +271,14 @@ impl Exchange {
         } else {
             vector.iter().filter(|(chain, _)| own.head(chain).is_some()).collect()
         };
+        // A hub does not announce again what its vector shows. It sends that only in answer to a vector of this node.
+        let is_unasked = ask == Ask::Restart || (ask == Ask::Nothing && !told);
+        let must_fetch =
+            is_unasked && node.is_hub() && session.is_hub() && session.scopes.has_more(scope, &vector, &own);
         self.catch_up(session, scope, vector, replica)?;
+        if must_fetch {
+            gossip::fetch_later(session, scope.clone(), node)?;
+        }
         Ok(match ask {
             // The vector says nothing new: the peer gets what it lacks, and no vector.
             Ask::Reply if !told && covered => Due::Covered,

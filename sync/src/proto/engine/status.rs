@@ -3,6 +3,7 @@
 pub mod footprint;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::Author;
@@ -17,6 +18,7 @@ use crate::proto::presence::{Lease, Presence};
 use crate::proto::refusals::RefusedLog;
 use crate::proto::session::Session;
 use crate::proto::session::scopes::Known;
+use crate::proto::session::site_lag::SiteLag;
 use crate::proto::status::{Condition, Counters, CutTarget, PeerState, PeerStatus};
 
 /// Peers.
@@ -102,6 +104,16 @@ impl Engine {
         self.presence.known()
     }
 
+    /// Gives what this hub knows about the sites of each connected hub, by that hub's name.
+    ///
+    /// A hub is missing until it has reported. Hubs of the first release never do.
+    pub fn site_lags(&self) -> BTreeMap<String, Arc<SiteLag>> {
+        let counts = |session: &&Session| session.boot() == self.presence.boot_of(PeerId(session.peer.key));
+        let report =
+            |session: &Session| Some((session.peer.kind.to_string(), session.reports.heard.clone()?));
+        self.sessions.hubs().filter(counts).filter_map(report).collect()
+    }
+
     /// Lists what an operator should know, oldest first.
     pub fn conditions(&self) -> &[Condition] {
         self.conditions.raised()
@@ -153,6 +165,9 @@ impl Engine {
     /// the answer to such a demand. Of very many scopes, those have their turn for which it asked least.
     pub fn ask_for_missing(&mut self, now_ms: u64, replica: &Replica, out: &mut Vec<Output>) -> usize {
         self.node.advance(now_ms);
-        self.repair.ask(&mut self.sessions, &mut self.exchange.holdings, &self.node, replica, out)
+        let asked =
+            self.repair.ask(&mut self.sessions, &mut self.exchange.holdings, &self.node, replica, out);
+        self.plan_reports();
+        asked
     }
 }

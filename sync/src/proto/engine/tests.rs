@@ -193,6 +193,38 @@ fn an_added_scope_is_synchronised_and_a_left_one_forgotten() {
 }
 
 #[test]
+fn a_left_scope_has_no_subscribers_among_the_nodes_of_the_site() {
+    let mut world = Table::set();
+    let [one, other] = [STORE_1, 40].map(|key| world.edge("store-1", key, 1));
+    world.connect(one, other);
+    let subscribers =
+        |world: &Table| world.nodes[one].engine.sessions.interested(&Scope::profiles("acme")).len();
+    assert_eq!(subscribers(&world), 1);
+    world.set_interest(one, interest(&["fleet", "sites/acme/store-1"]));
+    assert_eq!(subscribers(&world), 0);
+}
+
+#[test]
+fn a_lost_beginning_costs_one_demand() {
+    let mut world = Table::set();
+    let hub = world.hub("hub-eu", HUB_EU, 1);
+    let edge = world.edge("store-1", STORE_1, 1);
+    world.connect(edge, hub);
+    world.write(hub, Kind::Profile, "base", 1);
+    world.run();
+    let counts = |world: &Table| {
+        (world.nodes[edge].engine.counters().restarts, world.nodes[hub].engine.counters().log_searches)
+    };
+    let (demands, searches) = counts(&world);
+    world.nodes[edge].replica.forget(&Scope::profiles("acme")).unwrap();
+    world.write(hub, Kind::Profile, "base", 2);
+    world.run();
+    assert!(world.shows(edge, Kind::Profile, "base", 2));
+    // The second search follows the vector with which the edge says that it is whole again.
+    assert_eq!(counts(&world), (demands + 1, searches + 2));
+}
+
+#[test]
 fn events_of_a_hub_go_to_edges_and_are_announced_to_hubs() {
     let mut world = Table::set();
     let eu = world.hub("hub-eu", HUB_EU, 1);

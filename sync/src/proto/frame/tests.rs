@@ -71,6 +71,9 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
             Told { site: scope("sites/acme/store-2"), silent_ms: Some(0) },
             Told { site: scope("sites/other/a"), silent_ms: Some(86_400_000) },
         ]),
+        Frame::Behind(Some(vec![scope("sites/acme/store-1"), scope("sites/acme/store-17")])),
+        Frame::Behind(Some(vec![])),
+        Frame::Behind(None),
         Frame::Uplink(true),
         Frame::Bye { code: 7, reason: "cut by operator".into() },
     ]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use driftless_core::authority::site_tombstone::era;
 use driftless_core::event::ChainId;
 use driftless_core::event::version_vector::{Head, Vector};
 use driftless_core::ids::EventId;
@@ -274,7 +275,8 @@ impl Scopes {
         let before = noted.shown.replace(own.clone()).unwrap_or_default();
         let news: Vector = own.iter().filter(|(chain, head)| !before.covers(chain, head.seq)).collect();
         noted.offered |= !news.is_empty();
-        news
+        // A hub ignores heads that do not show the era of a site that was opened again.
+        if !news.is_empty() && era(scope, &news) < era(scope, own) { Vector::clone(own) } else { news }
     }
 
     /// Notes that the hub knows this node to hold an event.

@@ -39,8 +39,8 @@ Examples:
   driftless wait profile/store-base --for=condition=Applied --percent 99 --timeout 5m
   driftless wait 3f9c2b7a10de --for=condition=Synced -l country=de
 
-For a site, Synced and Applied are conditions of that site. Only the hub that it is connected to knows Synced:
-.status.presence.hub names that hub. For other resources, Synced and Applied concern the last change. The command then
+For a site, Synced and Applied are conditions of that site. Every hub knows both while the site is connected
+to any hub. For other resources, Synced and Applied concern the last change. The command then
 asks every hub, and waits until the sites hold the change, or run what they should.")]
 pub struct Wait {
     /// KIND/NAME…, KIND NAME…, or KIND with --all or -l; EVENT to wait for a change

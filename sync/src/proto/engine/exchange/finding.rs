@@ -132,9 +132,22 @@ impl Exchange {
         session.finding = None;
         session.send(&Frame::Found(found), Class::Control, out);
         for scope in only_here {
-            self.catch_up(session, &scope, Vector::default(), replica)?;
+            self.send_whole(session, &scope, node, replica)?;
         }
         self.ask_for_vectors(session, replica, out);
+        Ok(())
+    }
+
+    /// Has a scope sent of which the peer holds nothing. If a third hub brings it first, the peer hears that it is here.
+    fn send_whole(
+        &mut self,
+        session: &mut Session,
+        scope: &Scope,
+        node: &ThisNode,
+        replica: &Replica,
+    ) -> Result<(), Fault> {
+        self.catch_up(session, scope, Vector::default(), replica)?;
+        session.note_covered(scope, node);
         Ok(())
     }
 
@@ -190,7 +203,7 @@ impl Exchange {
             }
         }
         for scope in lacking.iter().filter_map(|tag| held.get(tag)).flatten() {
-            self.catch_up(session, scope, Vector::default(), replica)?;
+            self.send_whole(session, scope, node, replica)?;
         }
         for item in items {
             let scopes = held.get(&tag_of(&item)).map_or(&[][..], Vec::as_slice);
@@ -240,6 +253,7 @@ impl Exchange {
         &mut self,
         session: &mut Session,
         (scopes, last): (Vec<(Scope, Held)>, bool),
+        node: &ThisNode,
         replica: &Replica,
         out: &mut Vec<Output>,
     ) -> Result<(), Fault> {
@@ -282,7 +296,7 @@ impl Exchange {
         differing.iter().for_each(|scope| session.scopes.turn_to(scope, Stage::Waiting));
         session.finding = Some(Finding::Reading { through, last, found: Some(found) });
         for scope in only_here {
-            self.catch_up(session, &scope, Vector::default(), replica)?;
+            self.send_whole(session, &scope, node, replica)?;
         }
         self.ask_for_vectors(session, replica, out);
         Ok(())

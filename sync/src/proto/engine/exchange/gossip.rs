@@ -82,7 +82,6 @@ impl Exchange {
         node: &ThisNode,
         replica: &Replica,
     ) -> Result<(), Fault> {
-        let fetch_at_ms = node.now_ms + node.limits().fetch_ms;
         for (scope, vector) in entries {
             if !session.shares(&scope, node) {
                 session.outside(&scope)?;
@@ -95,10 +94,8 @@ impl Exchange {
             Arc::make_mut(&mut known.acked).join(&vector);
             Arc::make_mut(&mut known.held).join(&vector);
             known.share(Some(&own));
-            if is_ahead && session.gossip.fetch(scope, fetch_at_ms) > FRAME_SCOPES_MAX {
-                let what = "announced scopes to fetch";
-                let max = FRAME_SCOPES_MAX;
-                return Err(Violation::Limit { what, max }.into());
+            if is_ahead {
+                fetch_later(session, scope, node)?;
             }
         }
         Ok(())
@@ -155,4 +152,12 @@ impl Exchange {
         }
         Ok(())
     }
+}
+
+/// Has a scope fetched from a hub that holds more of it, unless that comes another way before.
+pub(super) fn fetch_later(session: &mut Session, scope: Scope, node: &ThisNode) -> Result<(), Violation> {
+    if session.gossip.fetch(scope, node.now_ms + node.limits().fetch_ms) > FRAME_SCOPES_MAX {
+        return Err(Violation::Limit { what: "announced scopes to fetch", max: FRAME_SCOPES_MAX });
+    }
+    Ok(())
 }

@@ -225,4 +225,27 @@ fn answers_about_a_large_fleet_come_in_pages() {
         }
     }
     assert_eq!((seen.len(), pages), (many, 2));
+    let reach = |after| {
+        let seat = &world.nodes[hub];
+        match seat.engine.answer(&Question::Reach { places: vec![place.clone()], after }, &seat.replica) {
+            Ok(Answer::Reach { sites, more }) => (sites, more),
+            other => panic!("{other:?}"),
+        }
+    };
+    let (first, more) = reach(Default::default());
+    assert_eq!((first.len(), more), (ANSWER_ENTRIES_MAX, true));
+    for (after, rest) in [(9, ANSWER_ENTRIES_MAX), (ANSWER_ENTRIES_MAX - 1, 10)] {
+        let (sites, more) = reach(first[after].site.clone());
+        assert_eq!((sites.len(), more), (rest, false));
+    }
+}
+
+#[test]
+fn a_peer_holds_nothing_for_certain_of_a_scope_that_is_being_compared() {
+    let (mut world, [eu, _, one, _]) = fleet();
+    let (scope, id) = (Scope::profiles("acme"), world.session(eu, one));
+    let session = world.nodes[eu].engine.sessions.get_mut(id).unwrap();
+    assert!(session.is_compared(&scope));
+    session.scopes.turn_to(&scope, crate::proto::session::scopes::Stage::Asked);
+    assert!(!session.is_compared(&scope) && session.is_compared(&Scope::fleet()));
 }

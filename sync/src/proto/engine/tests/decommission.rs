@@ -122,3 +122,22 @@ fn a_store_that_opens_again_reaches_hubs_that_had_not_heard_of_either() {
     assert_eq!(chain.world.views(eu), chain.world.views(us));
     assert!(chain.world.is_connected(till, eu) && chain.world.is_connected(us, eu));
 }
+
+/// The third hub has no link to the first. It hears of the store only by announcements.
+#[test]
+fn reports_of_a_store_that_opened_again_pass_through_a_hub() {
+    let mut chain = Chain::open();
+    let (eu, us) = (chain.eu, chain.us);
+    let ap = chain.world.hub("hub-ap", 3, 1);
+    chain.world.connect(ap, us);
+    chain.close();
+    let spec = json!({"key": testing::author(40).to_string(), "role": "edge", "node": "n1"});
+    put(&mut chain.world.nodes[eu].replica, Kind::Member, "acme", "store-1.n1", json!({"spec": spec}));
+    chain.world.commit(eu);
+    let till = chain.world.edge("store-1", 40, 1);
+    chain.world.connect(till, eu);
+    chain.world.pass(60_000);
+    chain.world.write(till, Kind::Machine, "store-1.new", 7);
+    chain.world.pass(60_000);
+    assert!(chain.world.shows(ap, Kind::Machine, "store-1.new", 7));
+}

@@ -1,5 +1,7 @@
 //! Who was heard when, told between hubs; and which node of a site keeps the uplink.
 
+mod site_lag;
+
 use driftless_core::store::MemoryStore;
 
 use super::*;
@@ -99,7 +101,7 @@ fn an_idle_fleet_says_nothing_of_presence() {
     world.carried.clear();
     world.pass(4_000);
     let told = world.carried.iter().filter(|((from, _), _)| *from == us).count();
-    assert_eq!(told, 1, "a flapping link is reported once in a while");
+    assert_eq!(told, 2, "a flapping link costs one lease and one report in a while");
 }
 
 #[test]

@@ -55,6 +55,7 @@ fn name(frame: &Frame) -> &'static str {
         Frame::Interest { .. } => "interest",
         Frame::Announce(_) => "announce",
         Frame::Presence(_) => "presence",
+        Frame::Behind(_) => "behind",
         Frame::Uplink(_) => "uplink",
         Frame::Inquiry { .. } => "inquiry",
         Frame::Answer { .. } => "answer",

@@ -85,3 +85,14 @@ fn a_capped_rate_is_kept_to_the_byte() {
     assert_eq!(rested, None);
     assert_eq!(Flow::new(&Limits::default(), 0).wait_until_ms(&Limits::default(), 0), None);
 }
+
+#[test]
+fn a_frame_that_queued_for_just_the_allowed_time_does_not_delay_the_next_shrinking() {
+    let limits = Limits::default();
+    let mut flow = Flow::new(&limits, 0);
+    flow.window_bytes = limits.window_bytes;
+    for (number, queued_ms) in [(0, 0), (1, FLIGHT_MS_MAX), (2, 2 * FLIGHT_MS_MAX)] {
+        flow.acknowledged((number, 10), 10 + queued_ms, 1_000, false, &limits);
+    }
+    assert_eq!(flow.window_bytes(&limits), limits.window_bytes / 2);
+}

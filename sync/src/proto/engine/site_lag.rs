@@ -1,0 +1,112 @@
+//! Hubs tell each other which of their sites are behind. So each hub knows of each site whether it is in sync.
+//!
+//! A report follows the leases, a moment after the last one became outdated. It lists all sites that are behind, which
+//! are few once that moment has passed. A hub without sites reports nothing, and neither does an idle one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use driftless_core::name::Scope;
+
+use super::exchange::holdings::OwnHoldings;
+use super::sessions::Sessions;
+use crate::proto::frame::Frame;
+use crate::proto::frame::presence::BEHIND_SITES_MAX;
+use crate::proto::interest::{Class, SessionId};
+use crate::proto::output::Output;
+use crate::proto::reason::Violation;
+use crate::proto::session::Session;
+use crate::proto::session::site_lag::{Behind, SiteLag};
+use crate::proto::this_node::ThisNode;
+
+/// Knows which sites of this hub are behind.
+#[derive(Debug, Default)]
+pub(crate) struct Reporter {
+    /// Sessions with sites in which something happened since the last report.
+    touched: BTreeSet<SessionId>,
+    /// Sessions whose site was behind at the last report.
+    behind: BTreeMap<SessionId, Scope>,
+}
+
+impl Reporter {
+    /// Notes that a site may have fallen behind, or caught up.
+    pub(crate) fn touch(&mut self, session: &Session, node: &ThisNode) {
+        if node.is_hub() && !session.is_hub() {
+            self.touched.insert(session.id);
+        }
+    }
+
+    /// Forgets a session that has ended.
+    pub(crate) fn forget(&mut self, id: SessionId, sessions: &mut Sessions) {
+        self.touched.remove(&id);
+        if self.behind.remove(&id).is_some() {
+            sessions.each_hub(|session| session.reports.is_owed = true);
+        }
+    }
+
+    /// Sets the time of the next report to each hub whose last one may be outdated.
+    pub(crate) fn plan(&self, sessions: &mut Sessions, node: &ThisNode) {
+        sessions.each_hub(|session| {
+            if session.reports.is_owed || !self.touched.is_empty() {
+                session.telling.note_change(node.now_ms + node.limits().presence_ms);
+            }
+        });
+    }
+
+    /// Reports to these hubs, which have heard all leases. A hub hears nothing if its last report is still right.
+    pub(crate) fn report(
+        &mut self,
+        hubs: &[SessionId],
+        sessions: &mut Sessions,
+        holdings: &OwnHoldings,
+        out: &mut Vec<Output>,
+    ) {
+        let behind = self.look(sessions, holdings);
+        for id in hubs {
+            let Some(session) = sessions.get_mut(*id) else { continue };
+            if session.reports.is_owed || session.reports.sent.as_ref() != Some(&behind) {
+                session.send(&Frame::Behind(behind.as_deref().map(<[Scope]>::to_vec)), Class::Control, out);
+                session.reports.is_owed = false;
+                session.reports.sent = Some(behind.clone());
+            }
+        }
+    }
+
+    fn look(&mut self, sessions: &Sessions, holdings: &OwnHoldings) -> Behind {
+        for id in std::mem::take(&mut self.touched) {
+            let is_behind =
+                |session: &&Session| session.is_comparing() || holdings.lag(session.scopes.all_known()) > 0;
+            match sessions.get(&id).filter(is_behind).and_then(|session| session.peer.kind.own_scope()) {
+                Some(site) => self.behind.insert(id, site),
+                None => self.behind.remove(&id),
+            };
+        }
+        let sites: BTreeSet<&Scope> = self.behind.values().collect();
+        (sites.len() <= BEHIND_SITES_MAX).then(|| sites.into_iter().cloned().collect())
+    }
+}
+
+/// Takes the report of another hub.
+pub(super) fn take(
+    session: &mut Session,
+    behind: Option<Vec<Scope>>,
+    holdings: &OwnHoldings,
+    node: &ThisNode,
+) -> Result<(), Violation> {
+    if !session.is_hub() || !node.is_hub() {
+        return Err(Violation::Turn("sites behind"));
+    }
+    let lacking = session.scopes.all_known().filter(|known| holdings.lag([*known].into_iter()) > 0);
+    let lag = SiteLag::new(behind.filter(|_| !session.is_comparing()), lacking.map(|(scope, _)| scope));
+    session.reports.heard = Some(Arc::new(lag));
+    session.reports.is_coming = false;
+    Ok(())
+}
+
+/// Follows a commit that changed a scope. The last report of a hub stands only if that hub held the change by then.
+pub(super) fn committed(session: &mut Session, scope: &Scope, holdings: &OwnHoldings) {
+    let known = session.scopes.known_of(scope).map(|known| (scope, known));
+    if session.reports.heard.is_some() && (session.reports.is_coming || holdings.lag(known.into_iter()) > 0) {
+        session.reports.doubt(scope);
+    }
+}
