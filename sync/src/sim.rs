@@ -9,6 +9,8 @@
 //! Nodes crash and keep their durable data. They also start from older images of their disks, or twice from
 //! one disk. Keys, signatures and enrolments are real. Replicas share the results of signature checks.
 //!
+//! [`Churn`] also changes the fleet itself: its paths, its members, their interest and their releases.
+//!
 //! Virtual time has no processor. The simulation therefore measures counts and bytes, but no computing times.
 //!
 //! ```
@@ -20,6 +22,7 @@
 
 mod capacity;
 mod checkers;
+mod churn;
 mod fault;
 mod follow;
 mod network;
@@ -41,6 +44,7 @@ pub use driftless_core::testing::random;
 
 pub use capacity::Capacity;
 pub use checkers::GREETING_BYTES_MAX;
+pub use churn::Churn;
 pub use report::{Broken, Cost, Failure, Glance, Report, Returned, Totals, Traffic};
 pub use scenario::{DiskFaults, Faults, Link, Links, Outage, Rate, Recording, Scenario, Work};
 
@@ -48,6 +52,10 @@ pub use scenario::{DiskFaults, Faults, Link, Links, Outage, Rate, Recording, Sce
 const STEP_MS: u64 = 1_000;
 /// Number of nodes whose views and logs are compared. They are evenly spread.
 const NODES_COMPARED: usize = 64;
+/// Number of nodes whose stores are checked after churn.
+const STORES_CHECKED: usize = 2;
+/// Bytes of a greeting for each scope beyond those of every edge.
+const GREETING_BYTES_PER_SCOPE: u64 = 50;
 /// Number of nodes that reconnect to measure their greeting.
 const NODES_RECONNECTED: usize = 5;
 /// Time for which an idle fleet is observed.
@@ -60,9 +68,18 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<Report, Failure> {
     run_watched(scenario, seed, &mut |_| {})
 }
 
+/// Runs a scenario in a fleet that changes meanwhile, and checks every property.
+pub fn run_with_churn(scenario: &Scenario, churn: &Churn, seed: u64) -> Result<Report, Failure> {
+    run_world(World::new(scenario, churn, seed), seed, &mut |_| {})
+}
+
 /// Runs a scenario and regularly passes its progress to `look`, which has no effect on the run.
 pub fn run_watched(scenario: &Scenario, seed: u64, look: &mut dyn FnMut(Glance)) -> Result<Report, Failure> {
-    let mut world = World::new(scenario, seed);
+    run_world(World::new(scenario, &Churn::default(), seed), seed, look)
+}
+
+fn run_world(mut world: World, seed: u64, look: &mut dyn FnMut(Glance)) -> Result<Report, Failure> {
+    let scenario = world.scenario.clone();
     let failed = |broken| Failure { scenario: scenario.name.clone(), seed, broken };
     let converged_ms = work_and_converge(&mut world, look).map_err(failed)?;
     let returned = world::outage::returned(&world);
@@ -104,6 +121,7 @@ fn work_and_converge(world: &mut World, look: &mut dyn FnMut(Glance)) -> Result<
         step(world, world.now + STEP_MS)?;
         look(watch::glance(world));
         let settled = checkers::convergence(world).and_then(|()| world::stolen_key::is_revoked(world));
+        let settled = settled.and_then(|()| world::churn::members::are_known(world));
         match settled.and_then(|()| world::disks::whole(world)) {
             Ok(()) => return Ok(world.now - healed_at),
             Err(broken) if world.now - healed_at >= world.scenario.settle_ms => return Err(broken),
@@ -116,6 +134,10 @@ fn step(world: &mut World, until: u64) -> Result<(), Broken> {
     world.run_until(until)?;
     watch::sessions(world);
     checkers::bounded_queues(world)?;
+    if world.nodes.len() <= NODES_COMPARED {
+        checkers::claims::acknowledgements(world)?;
+        checkers::claims::synced_sites(world)?;
+    }
     checkers::interest(world)
 }
 
@@ -123,6 +145,9 @@ fn check_everything(world: &World) -> Result<u64, Broken> {
     checkers::views(world, NODES_COMPARED)?;
     checkers::causality(world, NODES_COMPARED)?;
     checkers::void(world, NODES_COMPARED)?;
+    if world.churn.plan != Churn::default() {
+        checkers::stores(world, STORES_CHECKED)?;
+    }
     newcomers::are_served(world)?;
     world::reported_values::are_shown(world)?;
     checkers::acknowledged(world)
@@ -150,16 +175,23 @@ fn idle(world: &mut World) -> Result<(), Broken> {
 
 /// Checks that an idle fleet does no work, and that a reconnect without new events costs only a greeting.
 fn idle_and_reconnect(world: &mut World) -> Result<u64, Broken> {
+    world.heal(world::churn::paths::LASTING)?;
     // Pending announcements, acknowledgements and reconnects must finish first.
     world.run_until(world.now + IDLE_MS)?;
     checkers::convergence(world)?;
     checkers::status(world)?;
     checkers::presence(world)?;
+    checkers::claims::all_sites_synced(world)?;
     if world.scenario.faults.copies == 0 {
         checkers::uplinks(world)?;
     }
     idle(world)?;
-    let edges: Vec<usize> = (world.scenario.hubs..world.nodes.len()).take(NODES_RECONNECTED).collect();
+    let edges: Vec<usize> = world
+        .running()
+        .filter(|(_, node, running)| !node.kind.is_hub() && !running.engine.sessions.hub_ids().is_empty())
+        .map(|(id, ..)| id)
+        .take(NODES_RECONNECTED)
+        .collect();
     for edge in &edges {
         for (connection, _) in world.network.of(*edge) {
             world.break_connection(connection, world.now, "measured")?;
@@ -173,7 +205,9 @@ fn idle_and_reconnect(world: &mut World) -> Result<u64, Broken> {
             bytes_max = bytes_max.max(session.bytes_sent).max(session.bytes_received);
         }
     }
-    if bytes_max == 0 || bytes_max > GREETING_BYTES_MAX {
+    let added = |node: &node::Node| node.interest().listed().count() - node.first_interest.listed().count();
+    let added = world.nodes.iter().map(added).max().unwrap_or(0) as u64;
+    if bytes_max == 0 || bytes_max > GREETING_BYTES_MAX + added * GREETING_BYTES_PER_SCOPE {
         let detail = format!("{bytes_max} bytes for a reconnect with nothing new");
         return Err(Broken::new(world.elapsed_ms(), "greeting", detail));
     }

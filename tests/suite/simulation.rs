@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use driftless_sync::sim::{Failure, Report, Scenario, run};
+use driftless_sync::sim::{Churn, Failure, Report, Scenario, run, run_with_churn};
 
 /// The default number of seeds for each scenario.
 const SEEDS: u64 = 200;
@@ -16,8 +16,12 @@ const SEEDS: u64 = 200;
 const SEEDS_WITH_FAILING_DISKS: u64 = 40;
 /// The default number of seeds for the storm with a stolen key.
 const SEEDS_WITH_A_STOLEN_KEY: u64 = 20;
+/// The default number of seeds with churn.
+const SEEDS_WITH_CHURN: u64 = 300;
 /// The default number of sites in the large fleet.
 const SITES: u64 = 2_000;
+
+type Outcome = Result<Report, Failure>;
 
 #[test]
 fn storm() {
@@ -52,6 +56,37 @@ fn failing_disks() {
 }
 
 #[test]
+fn churn() {
+    let scenario = Scenario::churn();
+    let reports = each_run(&scenario.name, SEEDS_WITH_CHURN, |seed| {
+        run_with_churn(&scenario, &Churn::drawn(seed), seed)
+    });
+    let mut met = BTreeMap::new();
+    for (fault, count) in reports.iter().flat_map(|report| &report.totals.faults) {
+        *met.entry(*fault).or_insert(0) += count;
+    }
+    eprintln!("{} runs: {met:?}", reports.len());
+    let kinds = [
+        "failed paths",
+        "one-way paths",
+        "lines of hubs",
+        "changes of interest",
+        "restored snapshots",
+        "emptied disks",
+        "copied disks",
+        "forked nodes",
+        "new nodes",
+        "new hubs",
+        "revoked nodes",
+        "closed sites",
+        "upgrades",
+        "events of a newer schema",
+    ];
+    let missed = kinds.into_iter().find(|kind| !met.contains_key(kind));
+    assert!(from_environment("DRIFTLESS_SEED").is_some() || missed.is_none(), "no run met {missed:?}");
+}
+
+#[test]
 fn large() {
     let sites = from_environment("DRIFTLESS_SITES").unwrap_or(SITES) as usize;
     let seed = from_environment("DRIFTLESS_SEED").unwrap_or(1);
@@ -59,18 +94,22 @@ fn large() {
     assert_eq!(report.nodes, sites + 2);
 }
 
-/// Runs the remembered seeds and the new ones. The test fails with a list of all failing seeds.
 fn each_seed(scenario: &Scenario, seeds: u64) -> Vec<Report> {
+    each_run(&scenario.name, seeds, |seed| run(scenario, seed))
+}
+
+/// Runs the remembered seeds and the new ones. The test fails with a list of all failing seeds.
+fn each_run(name: &str, seeds: u64, run: impl Fn(u64) -> Outcome + Sync) -> Vec<Report> {
     let seeds: Vec<u64> = match from_environment("DRIFTLESS_SEED") {
         Some(seed) => vec![seed],
         None => {
             let count = from_environment("DRIFTLESS_SEEDS").unwrap_or(seeds);
-            remembered(&scenario.name).chain(0..count).collect()
+            remembered(name).chain(0..count).collect()
         }
     };
     let mut reports = vec![];
     let mut failures = vec![];
-    for outcome in run_all(scenario, &seeds) {
+    for outcome in run_all(&seeds, run) {
         match outcome {
             Ok(report) => reports.push(report),
             Err(failure) => failures.push(failure.to_string()),
@@ -81,13 +120,13 @@ fn each_seed(scenario: &Scenario, seeds: u64) -> Vec<Report> {
 }
 
 /// Runs every seed, one at a time on each processor. Runs share no state, so they do not affect each other.
-fn run_all(scenario: &Scenario, seeds: &[u64]) -> Vec<Result<Report, Failure>> {
+fn run_all(seeds: &[u64], run: impl Fn(u64) -> Outcome + Sync) -> Vec<Outcome> {
     let processors = thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicUsize::new(0);
     let work = || {
         let mut outcomes = vec![];
         while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
-            outcomes.push(run(scenario, *seed));
+            outcomes.push(run(*seed));
         }
         outcomes
     };

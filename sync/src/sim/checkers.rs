@@ -1,19 +1,21 @@
 //! Checks of properties, one function for each. They compare nodes with the first node, which is a hub.
 
+pub(super) mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::event::ChainId;
 use driftless_core::event::record::Record;
 use driftless_core::ids::EventId;
-use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{LabelSelector, Replica};
+use driftless_core::name::{Document, Kind, Scope, ScopeKind};
+use driftless_core::replica::{LabelSelector, Replica, check};
 use driftless_core::store::FaultyStore;
 use serde_json::Value;
 
 use super::node::NodeId;
 use super::report::Broken;
-use super::work::VOID_VALUE;
-use super::world::World;
+use super::work::{NAMESPACE, Release, VOID_VALUE};
+use super::world::{World, churn};
 use crate::proto::frame::FRAME_BYTES_MAX;
 use crate::proto::{Interest, PeerState};
 
@@ -25,8 +27,11 @@ pub(crate) fn convergence(world: &World) -> Result<(), Broken> {
     let differs = |detail: String| Err(Broken::new(world.elapsed_ms(), "convergence", detail));
     let Some(reference) = world.replica(0) else { return differs("node 0 is down".into()) };
     let everything: BTreeSet<Scope> = reference.scopes().cloned().collect();
-    for id in 0..world.nodes.len() {
+    for id in (0..world.nodes.len()).filter(|id| !world.nodes[*id].is_off) {
         let Some(replica) = world.replica(id) else { return differs(format!("node {id} is down")) };
+        if *world.nodes[id].interest() != churn::interest::wanted(world, id) {
+            return differs(format!("node {id} has not followed the interest of its site"));
+        }
         let scopes: Vec<&Scope> = match world.nodes[id].interest() {
             Interest::All => everything.iter().chain(replica.scopes()).collect(),
             Interest::Scopes(scopes) => scopes.iter().collect(),
@@ -55,7 +60,8 @@ pub(crate) fn views(world: &World, nodes_max: usize) -> Result<(), Broken> {
     for id in (0..world.nodes.len()).step_by(step) {
         let Some(replica) = world.replica(id) else { continue };
         let interest = world.nodes[id].interest();
-        let here = shown(replica);
+        let mut here = shown(replica);
+        here.retain(|document, _| interest.contains(&document.scope()));
         let expected: BTreeMap<&Document, &Value> =
             reference.iter().filter(|(document, _)| interest.contains(&document.scope())).collect();
         let found: BTreeMap<&Document, &Value> = here.iter().collect();
@@ -74,7 +80,12 @@ pub(crate) fn views(world: &World, nodes_max: usize) -> Result<(), Broken> {
 
 /// Checks that every hub holds all acknowledged writes. Returns the number of writes.
 pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
-    for ((scope, chain), writes) in &world.acknowledged {
+    // A site that closes takes its events along.
+    let is_closed = |scope: &Scope| {
+        let closed = |site: &str| world.churn.closed.contains(&Scope::site(NAMESPACE, site));
+        matches!(scope.kind(), ScopeKind::Site { site, .. } if closed(site))
+    };
+    for ((scope, chain), writes) in world.acknowledged.iter().filter(|((scope, _), _)| !is_closed(scope)) {
         for hub in 0..world.scenario.hubs {
             let held = world.replica(hub).map_or(0, |replica| replica.vector(scope).seq(chain));
             if held < writes.seq {
@@ -96,7 +107,12 @@ pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
 pub(crate) fn interest(world: &World) -> Result<(), Broken> {
     for (id, node, running) in world.running() {
         let wanted = node.interest();
-        let outside = |scope: &&Scope| !wanted.contains(scope) || !node.kind.may_hold(scope);
+        let outside = |scope: &&Scope| match scope.kind() {
+            _ if !node.kind.may_hold(scope) => true,
+            // A node keeps the entries that it no longer asks for.
+            ScopeKind::Entries { .. } => node.release == Release::First,
+            _ => !wanted.contains(scope) && !running.left_over.contains(scope),
+        };
         if let Some(scope) = running.replica.scopes().find(outside) {
             let detail = format!("node {id} ({}) holds {scope}", node.kind);
             return Err(Broken::new(world.elapsed_ms(), "interest", detail));
@@ -140,7 +156,11 @@ fn log_is_causal(
                 continue;
             }
             let place = places.entry(record.chain()).or_default();
-            if record.first_seq() > *place + 1 {
+            // Beyond a fork, a replica keeps only the events that others have built on.
+            let fork = vector.head(&record.chain()).and_then(|head| head.fork_place());
+            if record.first_seq() > place.saturating_add(1)
+                && fork.is_none_or(|fork| record.first_seq() < fork)
+            {
                 return Err(broken(format!(
                     "{:?} jumps from {place} to {}",
                     record.chain(),
@@ -164,6 +184,21 @@ fn log_is_causal(
         }
         after = read.next;
     }
+}
+
+/// Checks the stores of some nodes as `driftless fsck` does. It executes each document again from its log.
+pub(crate) fn stores(world: &World, nodes_max: usize) -> Result<(), Broken> {
+    let running: Vec<_> = world.running().collect();
+    let first = world.totals.writes as usize;
+    for (id, node, _) in running.iter().cycle().skip(first % running.len().max(1)).take(nodes_max) {
+        let broken =
+            |detail: String| Broken::new(world.elapsed_ms(), "stores", format!("node {id}: {detail}"));
+        let checked = check(node.store().image(), node.identity.clone());
+        if let Some(defect) = checked.map_err(|error| broken(error.to_string()))?.findings.first() {
+            return Err(broken(format!("{defect:?}")));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that no node shows a value of an unauthorised event.
@@ -208,8 +243,14 @@ pub(crate) fn status(world: &World) -> Result<(), Broken> {
     for (id, _, running) in world.running() {
         for peer in running.engine.peers().iter().filter(|peer| peer.session.is_some()) {
             if peer.state != PeerState::InSync || peer.lag_events != 0 {
+                let lacking =
+                    running.engine.sessions.values().filter(|session| Some(session.id) == peer.session);
+                let lacking = lacking.flat_map(|session| session.scopes.all_known());
+                let lacking = lacking
+                    .filter(|(scope, known)| running.replica.vector(scope).missing_in(&known.acked) > 0);
+                let lacking: Vec<&str> = lacking.map(|(scope, _)| scope.as_str()).collect();
                 let detail = format!(
-                    "node {id} says of {}: {:?}, behind by {}",
+                    "node {id} says of {}: {:?}, behind by {} in {lacking:?}",
                     peer.peer.kind, peer.state, peer.lag_events
                 );
                 return Err(Broken::new(world.elapsed_ms(), "status", detail));
@@ -295,7 +336,7 @@ pub(crate) fn work_so_far(world: &World) -> BTreeMap<NodeId, (u64, u64)> {
 /// Returns every view of a replica, without the fields that depend on the replica's own log.
 fn shown(replica: &Replica<FaultyStore>) -> BTreeMap<Document, Value> {
     let mut views = BTreeMap::new();
-    for kind in Kind::ALL {
+    for kind in Kind::ALL.into_iter().chain([Kind::Entry]) {
         for document in replica.names(kind, None, &LabelSelector::default()) {
             if let Ok(Some(view)) = replica.get(&document) {
                 let mut resource = Value::clone(&view.resource);

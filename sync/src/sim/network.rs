@@ -69,13 +69,29 @@ impl Lines {
     }
 }
 
+/// Paths between nodes that carry nothing.
+#[derive(Debug)]
+pub(crate) enum Partition {
+    /// All paths between the nodes of one side and the others.
+    Side(BTreeSet<NodeId>),
+    /// Single paths, each in one direction. Their ends may still reach each other through a third node.
+    Paths(BTreeSet<(NodeId, NodeId)>),
+}
+
+/// Returns whether a partition blocks what one node sends to another.
+fn is_blocked(partitions: &BTreeMap<u64, Partition>, from: NodeId, to: NodeId) -> bool {
+    partitions.values().any(|partition| match partition {
+        Partition::Side(side) => side.contains(&from) != side.contains(&to),
+        Partition::Paths(paths) => paths.contains(&(from, to)),
+    })
+}
+
 /// All connections and partitions.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     pub(crate) connections: BTreeMap<u64, Connection>,
     pub(crate) by_session: BTreeMap<(NodeId, SessionId), (u64, usize)>,
-    /// The nodes on one side of each partition.
-    pub(crate) partitions: BTreeMap<u64, BTreeSet<NodeId>>,
+    pub(crate) partitions: BTreeMap<u64, Partition>,
     next: u64,
 }
 
@@ -90,7 +106,12 @@ pub(crate) struct Arrival {
 impl Network {
     /// Returns whether two nodes can reach each other.
     pub(crate) fn reachable(&self, a: NodeId, b: NodeId) -> bool {
-        self.partitions.values().all(|side| side.contains(&a) == side.contains(&b))
+        self.reaches(a, b) && self.reaches(b, a)
+    }
+
+    /// Returns whether one node's packets arrive at another.
+    pub(crate) fn reaches(&self, from: NodeId, to: NodeId) -> bool {
+        !is_blocked(&self.partitions, from, to)
     }
 
     /// Opens a connection. The dialling node comes first.
@@ -139,8 +160,7 @@ impl Network {
     ) -> Vec<Arrival> {
         let partitions = &self.partitions;
         let Some(connection) = self.connections.get_mut(&id) else { return vec![] };
-        let [a, b] = connection.ends.map(|end| end.node);
-        if partitions.values().any(|side| side.contains(&a) != side.contains(&b)) {
+        if is_blocked(partitions, connection.ends[from].node, connection.ends[1 - from].node) {
             connection.stalled.push((from, bytes));
             connection.stalled_since.get_or_insert(now);
             return vec![];
@@ -160,7 +180,7 @@ impl Network {
     /// Marks the connections that the present partitions stall, and returns them.
     pub(crate) fn stall(&mut self, now: u64) -> Vec<u64> {
         let partitions = &self.partitions;
-        let crosses = |a: NodeId, b: NodeId| partitions.values().any(|s| s.contains(&a) != s.contains(&b));
+        let crosses = |a: NodeId, b: NodeId| is_blocked(partitions, a, b) || is_blocked(partitions, b, a);
         let mut stalled = vec![];
         for (id, connection) in &mut self.connections {
             if crosses(connection.ends[0].node, connection.ends[1].node) {
@@ -171,17 +191,18 @@ impl Network {
         stalled
     }
 
-    /// Returns the waiting frames of all connections that are no longer stalled, in order.
+    /// Returns the waiting frames of all paths that are no longer blocked, in order.
     pub(crate) fn resume(&mut self) -> Vec<(u64, usize, Vec<u8>)> {
         let partitions = &self.partitions;
-        let crosses = |a: NodeId, b: NodeId| partitions.values().any(|s| s.contains(&a) != s.contains(&b));
         let mut frames = vec![];
         for (id, connection) in &mut self.connections {
-            if !crosses(connection.ends[0].node, connection.ends[1].node) {
+            let [a, b] = connection.ends.map(|end| end.node);
+            let blocked = [is_blocked(partitions, a, b), is_blocked(partitions, b, a)];
+            if blocked == [false; 2] {
                 connection.stalled_since = None;
-                let waiting = std::mem::take(&mut connection.stalled);
-                frames.extend(waiting.into_iter().map(|(from, bytes)| (*id, from, bytes)));
             }
+            let free = connection.stalled.extract_if(.., |(from, _)| !blocked[*from]);
+            frames.extend(free.map(|(from, bytes)| (*id, from, bytes)));
         }
         frames
     }

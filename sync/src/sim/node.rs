@@ -10,6 +10,7 @@ use driftless_core::replica::{Config, OpenError, Replica};
 use driftless_core::store::{FailureRates, FaultyStore};
 
 use super::report::Cost;
+use super::work::Release;
 use crate::proto::{Engine, EngineConfig, Interest, Limits, PeerInfo, PeerKind};
 
 /// Index of a node in the world.
@@ -35,11 +36,17 @@ pub(crate) struct Node {
     /// How often the node has forgotten its own writes, for example because its disk was rolled back.
     pub(crate) forgot: u32,
     pub(crate) skew_ms: i64,
+    pub(crate) release: Release,
+    /// The machine is switched off, and no supervisor starts it.
+    pub(crate) is_off: bool,
+    /// Another machine has run with the key and the boot of this one.
+    pub(crate) is_forked: bool,
     /// The node has no links until this time.
     pub(crate) away_until: u64,
     /// Costs of earlier runs.
     past: Cost,
-    interest: Interest,
+    /// The scopes that the node wants at its start.
+    pub(crate) first_interest: Interest,
     /// Number of the present run. It grows with every start, so that the node ignores steps planned for
     /// earlier runs.
     pub(crate) run: u64,
@@ -64,6 +71,8 @@ pub(crate) struct Running {
     pub(crate) commit_due: bool,
     /// Writes that are not acknowledged yet.
     pub(crate) written: Vec<Written>,
+    /// Scopes that were on the disk at the start, and that the node has not wanted since.
+    pub(crate) left_over: BTreeSet<Scope>,
 }
 
 /// A write that is not durable yet.
@@ -92,7 +101,7 @@ pub(crate) struct Acknowledged {
 impl Node {
     pub(crate) fn new(kind: PeerKind, identity: Config, skew_ms: i64) -> Self {
         Self {
-            interest: interest_of(&kind),
+            first_interest: interest_of(&kind),
             kind,
             author: Author(identity.key.verifying_key().to_bytes()),
             identity,
@@ -103,6 +112,9 @@ impl Node {
             at_rest: Held::new(),
             forgot: 0,
             skew_ms,
+            release: Release::default(),
+            is_off: false,
+            is_forked: false,
             away_until: 0,
             past: Cost::default(),
             run: 0,
@@ -111,7 +123,7 @@ impl Node {
 
     /// Returns the scopes that the node wants to hold.
     pub(crate) fn interest(&self) -> &Interest {
-        &self.interest
+        self.running.as_ref().map_or(&self.first_interest, |running| &running.engine.node.config.interest)
     }
 
     /// Returns the cost of all runs of the node.
@@ -132,11 +144,15 @@ impl Node {
         let config = Config { boot, ..self.identity.clone() };
         let replica = Replica::open(self.disk.image(), config)?;
         self.disk = FaultyStore::default();
-        let mut config = EngineConfig::new(self.info(false), self.interest.clone());
+        let mut config = EngineConfig::new(self.info(false), self.first_interest.clone());
+        config.protocol = self.release.protocol();
         config.limits = limits;
         let engine = Engine::new(config);
         self.run += 1;
-        self.running = Some(Running { replica, engine, wake_at: None, commit_due: false, written: vec![] });
+        let left_over =
+            replica.scopes().filter(|scope| !self.first_interest.contains(scope)).cloned().collect();
+        self.running =
+            Some(Running { replica, engine, wake_at: None, commit_due: false, written: vec![], left_over });
         Ok(())
     }
 
@@ -149,7 +165,7 @@ impl Node {
     }
 
     /// Returns the present disk.
-    fn store(&self) -> &FaultyStore {
+    pub(crate) fn store(&self) -> &FaultyStore {
         self.running.as_ref().map_or(&self.disk, |running| running.replica.store())
     }
 

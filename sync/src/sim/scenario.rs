@@ -265,6 +265,31 @@ impl Scenario {
         scenario
     }
 
+    /// Returns a small fleet with a few faults of each kind, to run with [`super::Churn`].
+    pub fn churn() -> Self {
+        let mut scenario = Self::calm(3, 3);
+        scenario.name = "churn".into();
+        (scenario.nodes_per_site, scenario.hubs_alike) = (2, true);
+        (scenario.step_ms, scenario.settle_ms) = (250, 180_000);
+        scenario.work = Work {
+            operator_every_ms: 700,
+            site_every_ms: 350,
+            history: Some(CheckpointPolicy { events_max: 4, bytes_max: 16 << 10 }),
+            boots: Some(ClosingPolicy { boots_max: 1, boots_kept: 1 }),
+            burst_max: 3,
+            ..scenario.work
+        };
+        scenario.faults = Faults {
+            break_every_ms: 5_000,
+            partition_every_ms: 30_000,
+            partition_ms: 10_000,
+            crash_every_ms: 8_000,
+            skew_ms: 3_600_000,
+            ..Faults::default()
+        };
+        scenario
+    }
+
     /// Returns many sites with few faults, to measure the load of a large fleet on one hub.
     pub fn large(sites: usize) -> Self {
         let mut scenario = Self::calm(2, sites);

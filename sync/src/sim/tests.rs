@@ -91,8 +91,11 @@ fn frequent_reports_of_sites_stay_short_at_every_node() {
     scenario.work.site_every_ms = 10;
     scenario.faults.crash_every_ms = 2_000;
     let longest = |history: Option<CheckpointPolicy>| {
-        let mut world =
-            World::new(&Scenario { work: Work { history, ..scenario.work.clone() }, ..scenario.clone() }, 7);
+        let mut world = World::new(
+            &Scenario { work: Work { history, ..scenario.work.clone() }, ..scenario.clone() },
+            &Churn::default(),
+            7,
+        );
         work_and_converge(&mut world, &mut |_| {}).unwrap();
         check_everything(&world).unwrap();
         checkers::convergence(&world).unwrap();
@@ -118,7 +121,7 @@ fn nodes_of_a_site_come_to_rest_with_one_uplink() {
         let moved = report.totals.closes.get("the uplink has moved");
         assert!(moved.is_some_and(|moved| *moved > 0), "{report:?}");
     }
-    let mut world = World::new(&scenario, 3);
+    let mut world = World::new(&scenario, &Churn::default(), 3);
     work_and_converge(&mut world, &mut |_| {}).unwrap();
     world.run_until(world.now + IDLE_MS).unwrap();
     checkers::uplinks(&world).unwrap();
@@ -188,7 +191,7 @@ fn regions_that_are_cut_off_and_hubs_that_fail_lose_nothing() {
 #[test]
 fn disks_that_lose_old_parts_of_their_logs_are_repaired_while_work_goes_on() {
     for seed in 0..6 {
-        let mut world = World::new(&Scenario::calm(3, 4), seed);
+        let mut world = World::new(&Scenario::calm(3, 4), &Churn::default(), seed);
         world.run_until(World::begin_ms() + 12_000).unwrap();
         let mut lost = 0;
         for node in [1, 3, 2] {
@@ -265,7 +268,7 @@ fn keep_up(world: &mut World) {
 
 /// Returns a fleet that has just converged.
 fn converged() -> World {
-    let mut world = World::new(&Scenario::calm(2, 3), 5);
+    let mut world = World::new(&Scenario::calm(2, 3), &Churn::default(), 5);
     work_and_converge(&mut world, &mut |_| {}).unwrap();
     check_everything(&world).unwrap();
     world
@@ -329,7 +332,7 @@ fn events_of_a_stolen_key_have_no_effect_once_it_is_revoked() {
 fn the_effect_of_a_stolen_key_is_noticed() {
     let mut scenario = Scenario::calm(2, 3);
     scenario.faults.stolen_key_revoked_ms = Some(10_000);
-    let mut world = World::new(&scenario, 1);
+    let mut world = World::new(&scenario, &Churn::default(), 1);
     world.run_until(World::begin_ms() + 9_000).unwrap();
     assert_eq!(checkers::void(&world, 64).unwrap_err().property, "void", "it may sign until it is revoked");
     work_and_converge(&mut world, &mut |_| {}).unwrap();
@@ -365,7 +368,7 @@ fn work_in_an_idle_fleet_is_noticed() {
 #[test]
 fn an_engine_that_never_fetches_is_noticed() {
     let arrives = |fetches: bool| {
-        let mut world = World::new(&Scenario::calm(3, 2), 5);
+        let mut world = World::new(&Scenario::calm(3, 2), &Churn::default(), 5);
         if !fetches {
             world.limits.fetch_ms = u64::MAX / 4;
         }
@@ -386,4 +389,45 @@ fn an_engine_that_never_fetches_is_noticed() {
     };
     assert!(arrives(true));
     assert!(!arrives(false), "hubs need to fetch what was announced and did not come");
+}
+
+#[test]
+fn a_seed_with_churn_is_a_run() {
+    let run = |seed| run_with_churn(&Scenario::churn(), &Churn::drawn(3), seed).unwrap();
+    assert_eq!(run(3), run(3));
+    assert_ne!(run(3).trace, run(4).trace);
+}
+
+#[test]
+fn a_blocked_direction_stalls_only_its_own_frames() {
+    let mut world = converged();
+    world.run_until(world.now + IDLE_MS).unwrap();
+    let paths = (1..world.nodes.len()).map(|node| (node, 0)).collect();
+    world.partition(1, network::Partition::Paths(paths));
+    for hub in [0, 1] {
+        let (document, change) =
+            world::workload::put(Kind::Site, &format!("by-{hub}"), json!({"spec": {"region": "eu"}}));
+        assert!(world.write(hub, driftless_core::replica::Write::new(document, change, "ann", 1)).unwrap());
+    }
+    let holds = |world: &World, hub, name| {
+        world.replica(hub).unwrap().version(&World::document(Kind::Site, name)).is_some()
+    };
+    world.run_until(world.now + 2_000).unwrap();
+    assert_eq!((holds(&world, 1, "by-0"), holds(&world, 0, "by-1")), (true, false));
+    world.heal(1).unwrap();
+    world.run_until(world.now + 2_000).unwrap();
+    assert!(holds(&world, 0, "by-1"));
+}
+
+/// A site's disk loses everything, and no other node can know.
+#[test]
+fn false_claims_about_a_site_are_noticed() {
+    let mut world = converged();
+    world.run_until(world.now + IDLE_MS).unwrap();
+    checkers::claims::acknowledgements(&world).unwrap();
+    checkers::claims::synced_sites(&world).unwrap();
+    checkers::claims::all_sites_synced(&world).unwrap();
+    world.nodes[2].running = None;
+    assert_eq!(checkers::claims::acknowledgements(&world).unwrap_err().property, "acknowledgements");
+    assert_eq!(checkers::claims::synced_sites(&world).unwrap_err().property, "synced sites");
 }

@@ -1,4 +1,6 @@
-//! The actions of people and sites.
+//! The actions of people and sites, and the software that they use.
+
+use crate::proto::engine::PROTOCOL_VERSIONS;
 
 /// The simulated tenant.
 pub(crate) const NAMESPACE: &str = "acme";
@@ -20,6 +22,24 @@ pub(crate) enum Kind {
     Thief,
     /// The authority revokes the stolen key.
     Revocation,
+}
+
+/// The software that a node runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Release {
+    /// The first release. It knows no entries, and no reports of sites that are behind.
+    First,
+    #[default]
+    This,
+    /// A later release. It speaks a further protocol, sends unknown frames, and writes in a newer schema.
+    Later,
+}
+
+impl Release {
+    /// Returns the lowest and the highest protocol that the release speaks.
+    pub(crate) fn protocol(self) -> (u32, u32) {
+        (PROTOCOL_VERSIONS.0, PROTOCOL_VERSIONS.1 + u32::from(self == Self::Later))
+    }
 }
 
 /// Returns the name of a site by its number.

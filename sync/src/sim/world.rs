@@ -3,6 +3,7 @@
 //! The scenario and the seed determine every step and every random number. All of them go into a hash, so
 //! that whole runs can be compared.
 
+pub(super) mod churn;
 pub(super) mod dialling;
 pub(super) mod disks;
 pub(super) mod faults;
@@ -10,6 +11,7 @@ pub(super) mod outage;
 pub(super) mod reported_values;
 pub(super) mod stolen_key;
 pub(super) mod workload;
+mod writing;
 
 use std::collections::BTreeMap;
 
@@ -17,13 +19,15 @@ use driftless_core::event::ChainId;
 use driftless_core::event::record::group::CheckedSignatures;
 use driftless_core::ids::{Boot, FleetId};
 use driftless_core::name::{Document, Scope};
-use driftless_core::replica::{ChangeRequest, Replica, Write, WriteError};
+use driftless_core::replica::Replica;
 use driftless_core::store::{FaultCounts, FaultyStore};
 use driftless_core::testing;
 
-use super::follow::{Followed, Follower};
-use super::network::{Arrival, Network};
-use super::node::{Acknowledged, Audience, Node, NodeId, Running, Written};
+use self::writing::COMMIT_MS;
+use super::churn::Churn;
+use super::follow::Follower;
+use super::network::{Arrival, Network, Partition};
+use super::node::{Acknowledged, Node, NodeId, Running};
 use super::random::Random;
 use super::report::{Broken, Totals};
 use super::scenario::Scenario;
@@ -33,8 +37,6 @@ use crate::proto::{CutTarget, Footprint, Input, Limits, Output, SessionId};
 const BEGIN_MS: u64 = 1_000_000;
 /// Most frames that an engine may send to one peer for a single input. Real shells queue a thousand.
 const BURST_FRAMES_MAX: usize = 512;
-/// Duration of a commit.
-const COMMIT_MS: std::ops::Range<u64> = 1..6;
 /// Time that a node waits before it dials again.
 pub(crate) const BACKOFF_MS: std::ops::Range<u64> = 200..3_000;
 /// Time for which a node is down after a crash.
@@ -79,6 +81,7 @@ pub(crate) enum Happening {
     },
     Work(crate::sim::work::Kind),
     Fault(super::fault::Kind),
+    Churn(churn::Step),
     Heal {
         partition: u64,
     },
@@ -101,6 +104,8 @@ pub(crate) enum Happening {
 /// A fleet in virtual time.
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
+    /// What changes in the fleet during the run.
+    pub(crate) churn: churn::State,
     /// Id of the simulated fleet.
     pub(crate) fleet: FleetId,
     pub(crate) nodes: Vec<Node>,
@@ -133,12 +138,13 @@ pub(crate) struct World {
 
 impl World {
     /// Builds the fleet. The first hub has the authority's events, and by default all others start empty.
-    pub(crate) fn new(scenario: &Scenario, seed: u64) -> Self {
+    pub(crate) fn new(scenario: &Scenario, churn: &Churn, seed: u64) -> Self {
         let disk_faults = FaultCounts::default();
         let mut world = Self {
             scenario: scenario.clone(),
+            churn: churn::State::new(churn),
             fleet: testing::fleet(),
-            nodes: workload::fleet(scenario, seed, &disk_faults),
+            nodes: workload::fleet(scenario, churn, seed, &disk_faults),
             network: Network::default(),
             random: Random::new(seed),
             now: BEGIN_MS,
@@ -166,6 +172,7 @@ impl World {
         workload::schedule_all(&mut world);
         faults::schedule_all(&mut world);
         stolen_key::schedule_all(&mut world);
+        churn::schedule_all(&mut world);
         world
     }
 
@@ -242,6 +249,7 @@ impl World {
             Happening::Start { node } => self.start(node),
             Happening::Work(kind) => workload::work(self, kind),
             Happening::Fault(kind) => faults::strike(self, kind),
+            Happening::Churn(step) => churn::take(self, step),
             Happening::Heal { partition } => self.heal(partition),
             Happening::Room { node } => {
                 self.nodes[node].set_full(false);
@@ -352,6 +360,8 @@ impl World {
             Some(1) => self.totals.to_edges.note(bytes.len()),
             _ => {}
         }
+        let releases = ends.map(|ends| [side, 1 - side].map(|side| self.nodes[ends[side].node].release));
+        let bytes = churn::releases::as_understood(bytes, releases.unwrap_or_default());
         self.transmit_on(connection, side, bytes);
     }
 
@@ -372,108 +382,8 @@ impl World {
         self.feed(end.node, Input::Frame { session: end.session, bytes })
     }
 
-    fn commit(&mut self, node: NodeId, run: u64) -> Result<(), Broken> {
-        if self.nodes[node].run != run {
-            return Ok(());
-        }
-        let now = self.now;
-        let away_until = self.nodes[node].away_until;
-        let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
-        running.commit_due = false;
-        let committed = match running.replica.commit() {
-            Ok(committed) => committed,
-            Err(error) => return disks::fail(self, node, &error),
-        };
-        let written = std::mem::take(&mut running.written);
-        let replica = &running.replica;
-        let chain = ChainId { author: replica.author(), boot: replica.boot() };
-        self.follower.committed((node, replica), &committed.scopes, (now, away_until));
-        let durable = written.into_iter().map(|written| {
-            let scope = written.document.scope();
-            let seq = replica.vector(&scope).seq(&chain);
-            (scope, seq, written)
-        });
-        for (scope, seq, written) in durable.collect::<Vec<_>>() {
-            self.acknowledge(node, (scope, chain, seq), written);
-        }
-        self.note(2, node, &committed.position.to_le_bytes());
-        self.feed(node, Input::Committed { changed: committed.scopes.into_iter().collect() })
-    }
-
-    /// Acknowledges a write as durable.
-    fn acknowledge(&mut self, node: NodeId, (scope, chain, seq): (Scope, ChainId, u64), written: Written) {
-        let at_ms = self.now;
-        self.totals.acknowledged += 1;
-        if let Some(audience) = written.follow {
-            let concerned = |other: &NodeId| {
-                let kind = &self.nodes[*other];
-                *other != node
-                    && match audience {
-                        Audience::Hubs => kind.kind.is_hub(),
-                        Audience::Everybody => kind.interest().contains(&scope),
-                    }
-            };
-            let lacking = (0..self.nodes.len()).filter(concerned).collect();
-            let change = Followed { chain, seq, at_ms, audience, lacking };
-            self.follower.follow(scope.clone(), change);
-        }
-        let Written { document, event, number, .. } = written;
-        if let Some(number) = number {
-            let writer = (node, self.nodes[node].forgot);
-            self.values.note(&document, writer, number, (chain, seq));
-        }
-        let writes = self.acknowledged.get(&(scope.clone(), chain)).map_or(0, |before| before.writes) + 1;
-        self.acknowledged.insert((scope, chain), Acknowledged { node, at_ms, document, event, seq, writes });
-    }
-
-    /// Writes to a node as a person or program would. Returns false if the node refuses the write or is down.
-    pub(crate) fn write(&mut self, node: NodeId, write: Write) -> Result<bool, Broken> {
-        self.write_followed(node, write, None)
-    }
-
-    /// Writes to a node, and follows the change to its audience.
-    pub(crate) fn write_followed(
-        &mut self,
-        node: NodeId,
-        write: Write,
-        follow: Option<Audience>,
-    ) -> Result<bool, Broken> {
-        let now = self.now;
-        let run = self.nodes[node].run;
-        let document = write.document.clone();
-        let number = match &write.change {
-            ChangeRequest::Put(resource) => reported_values::number_in(&document, resource),
-            _ => None,
-        };
-        let Some(running) = &mut self.nodes[node].running else { return Ok(false) };
-        match running.replica.write(write) {
-            Ok(written) => {
-                running.written.extend(written.event.map(|event| Written {
-                    document: document.clone(),
-                    event,
-                    number,
-                    follow,
-                }));
-                self.commit_soon(node, run);
-                self.totals.writes += 1;
-                workload::keep_short(self, node, &document).map(|()| true)
-            }
-            Err(WriteError::Forbidden(_) | WriteError::NotFound(_)) => Ok(false),
-            Err(WriteError::Store(error)) => disks::fail(self, node, &error).map(|()| false),
-            Err(error) => Err(Broken::new(now, "write", format!("node {node}: {error}"))),
-        }
-    }
-
-    pub(crate) fn commit_soon(&mut self, node: NodeId, run: u64) {
-        let Some(running) = &mut self.nodes[node].running else { return };
-        if !std::mem::replace(&mut running.commit_due, true) {
-            let at = self.now + self.random.within(COMMIT_MS);
-            self.schedule(at, Happening::Commit { node, run });
-        }
-    }
-
     fn start(&mut self, node: NodeId) -> Result<(), Broken> {
-        if self.nodes[node].running.is_some() {
+        if self.nodes[node].running.is_some() || self.nodes[node].is_off {
             return Ok(());
         }
         let random = self.random.bytes16();
@@ -483,6 +393,11 @@ impl World {
         } else {
             Boot::of_site(self.clock(node), last)
         };
+        self.start_as(node, boot)
+    }
+
+    /// Starts a node with this boot.
+    pub(crate) fn start_as(&mut self, node: NodeId, boot: Boot) -> Result<(), Broken> {
         self.note(3, node, &boot.0);
         if let Err(error) = self.nodes[node].start(boot, self.limits) {
             return disks::fail_to_start(self, node, &error);
@@ -492,6 +407,7 @@ impl World {
         }
         let run = self.nodes[node].run;
         disks::keep_up_later(self, node, run);
+        churn::interest::follow_later(self, node);
         for uplink in 0..self.nodes[node].uplinks.len() {
             let at = self.now + self.random.below(500);
             self.schedule(at, Happening::Dial { node, uplink, run });
@@ -531,9 +447,9 @@ impl World {
         (0..self.scenario.hubs).for_each(|hub| self.count_events_of(hub));
     }
 
-    /// Separates the nodes of one side from all others.
-    pub(crate) fn partition(&mut self, id: u64, side: std::collections::BTreeSet<NodeId>) {
-        self.network.partitions.insert(id, side);
+    /// Blocks the paths of a partition until [`World::heal`].
+    pub(crate) fn partition(&mut self, id: u64, partition: Partition) {
+        self.network.partitions.insert(id, partition);
         for connection in self.network.stall(self.now) {
             let since = self.network.connections[&connection].stalled_since.unwrap_or(self.now);
             let at = since + self.scenario.links.idle_timeout_ms;

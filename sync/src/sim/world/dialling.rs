@@ -72,7 +72,7 @@ impl World {
             self.redial(node, connection);
         }
         if let Some((other, after)) = told {
-            let reachable = node.is_some_and(|node| self.network.reachable(node, other.node));
+            let reachable = node.is_some_and(|node| self.network.reaches(node, other.node));
             let (at, heard_at) = if reachable {
                 (after.max(self.now) + 1, after.max(self.now) + 1)
             } else {

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{DOWN_MS, Happening, World, disks, outage};
+use driftless_core::store::FaultyStore;
+
+use super::{DOWN_MS, Happening, World, churn, disks, outage};
 use crate::proto::CutTarget;
 use crate::sim::fault::Kind;
+use crate::sim::network::Partition;
 use crate::sim::node::{Held, Node, NodeId, Uplink};
 use crate::sim::report::Broken;
 
@@ -85,7 +88,7 @@ fn partition(world: &mut World) {
     let nodes = world.nodes.len();
     let share = 100 + world.random.below(500);
     let side: BTreeSet<NodeId> = (0..nodes).filter(|_| world.random.chance(share)).collect();
-    part(world, side);
+    part(world, Partition::Side(side));
 }
 
 /// Separates the hubs and sites of one region from all others.
@@ -97,14 +100,15 @@ fn partition_region(world: &mut World) {
         Some(place) => scenario.region_of_site(place / scenario.nodes_per_site) == region,
     };
     let side = (0..world.nodes.len()).filter(within).collect();
-    part(world, side);
+    part(world, Partition::Side(side));
 }
 
-fn part(world: &mut World, side: BTreeSet<NodeId>) {
+/// Begins a partition, and plans its end.
+pub(crate) fn part(world: &mut World, partition: Partition) {
     let at = world.now + 1 + world.random.below(2 * world.scenario.faults.partition_ms);
     let id = world.random.bits();
     world.totals.note_fault("partitions");
-    world.partition(id, side);
+    world.partition(id, partition);
     world.schedule(at, Happening::Heal { partition: id });
 }
 
@@ -125,7 +129,13 @@ fn fail_hub(world: &mut World) {
 
 /// Saves the state of a disk, as backups and snapshots of virtual machines do.
 fn image(world: &mut World) {
-    let Some(node) = world.any_running(|_| true) else { return };
+    if let Some(node) = world.any_running(|_| true) {
+        take_image(world, node);
+    }
+}
+
+/// Saves the state of a running node's disk.
+pub(crate) fn take_image(world: &mut World, node: NodeId) {
     if let Some(running) = &world.nodes[node].running {
         world.nodes[node].image = Some((running.held(), running.replica.store().image()));
     }
@@ -136,10 +146,15 @@ fn roll_back(world: &mut World) {
     let Some(node) = world.any_running(|node| node.image.is_some()) else { return };
     let Some((held, image)) = world.nodes[node].image.take() else { return };
     world.totals.note_fault("rolled-back disks");
+    replace_disk(world, node, held, image);
+}
+
+/// Restarts a node from another disk, which holds `held`.
+pub(crate) fn replace_disk(world: &mut World, node: NodeId, held: Held, disk: FaultyStore) {
     exempt_lost(world, node, &held);
     world.crash(node, DOWN_MS);
     let node = &mut world.nodes[node];
-    (node.disk, node.at_rest) = (image, held);
+    (node.disk, node.at_rest) = (disk, held);
     node.forgot += 1;
 }
 
@@ -167,19 +182,24 @@ pub(crate) fn exempt_lost(world: &mut World, rolled_back: NodeId, image: &Held) 
 /// Starts a second machine from a copy of a disk, including its key.
 fn copy(world: &mut World) {
     let Some(original) = world.any_running(|node| !node.kind.is_hub()) else { return };
+    let node = add_copy(world, original);
+    world.schedule(world.now, Happening::Start { node });
+}
+
+/// Adds a machine with the key and the disk of a running node. The caller starts it.
+pub(crate) fn add_copy(world: &mut World, original: NodeId) -> NodeId {
     let node = &world.nodes[original];
-    let Some(running) = &node.running else { return };
     let mut copy = Node::new(node.kind.clone(), node.identity.clone(), node.skew_ms);
-    copy.disk = running.replica.store().image();
+    copy.disk = node.store().image();
+    copy.release = node.release;
     copy.uplinks = node
         .uplinks
         .iter()
         .map(|uplink| Uplink { next: 1, attempts: 0, connection: None, ..uplink.clone() })
         .collect();
-    let node = world.nodes.len();
     world.nodes.push(copy);
     world.totals.note_fault("copied disks");
-    world.schedule(world.now, Happening::Start { node });
+    world.nodes.len() - 1
 }
 
 fn cut(world: &mut World) -> Result<(), Broken> {
@@ -208,7 +228,9 @@ pub(crate) fn end_all(world: &mut World) -> Result<(), Broken> {
     let faults = &mut world.scenario.faults;
     (faults.faulty_links_per_mille, faults.faulty_frames_per_mille) = (0, 0);
     disks::end_failures(world);
-    for partition in world.network.partitions.keys().copied().collect::<Vec<_>>() {
+    churn::end_all(world);
+    let ending = world.network.partitions.keys().filter(|id| **id != churn::paths::LASTING);
+    for partition in ending.copied().collect::<Vec<_>>() {
         world.heal(partition)?;
     }
     // A transport that lost frames is broken, and fails sooner or later.

@@ -72,7 +72,9 @@ pub(crate) fn number_in(document: &Document, resource: &Value) -> Option<u64> {
 /// documents.
 pub(crate) fn are_shown(world: &World) -> Result<usize, Broken> {
     let copied = copied_sites(world);
-    let documents = world.values.told.keys().filter(|document| !copied.contains(&document.scope()));
+    let documents = world.values.told.keys().filter(|document| {
+        ![&copied, &world.churn.voided].iter().any(|sites| sites.contains(&document.scope()))
+    });
     let mut looked_at = 0;
     for (document, least) in documents.filter_map(|document| Some((document, world.values.least(document)?)))
     {

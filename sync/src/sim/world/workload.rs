@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::{Happening, World, disks, stolen_key};
 use crate::proto::PeerKind;
+use crate::sim::churn::Churn;
 use crate::sim::node::{Audience, Node, NodeId, Running, Uplink};
 use crate::sim::report::Broken;
 use crate::sim::scenario::Scenario;
@@ -26,7 +27,7 @@ const DISKS_MAX: u64 = 65_536;
 
 /// Returns the nodes of a scenario, hubs first. The disk of the first hub, or of all hubs, holds the
 /// enrolments.
-pub(crate) fn fleet(scenario: &Scenario, seed: u64, counts: &FaultCounts) -> Vec<Node> {
+pub(crate) fn fleet(scenario: &Scenario, churn: &Churn, seed: u64, counts: &FaultCounts) -> Vec<Node> {
     let mut nodes = vec![];
     for hub in 0..scenario.hubs {
         let region = region_name(scenario.region_of_hub(hub));
@@ -50,10 +51,11 @@ pub(crate) fn fleet(scenario: &Scenario, seed: u64, counts: &FaultCounts) -> Vec
             nodes.push(node);
         }
     }
+    nodes[scenario.hubs - 1].is_off = churn.has_late_hub && scenario.hubs > 1;
     let enrolled = enrolments(scenario, &nodes);
     let hubs_alike = if scenario.hubs_alike { scenario.hubs } else { 1 };
     for (number, node) in nodes.iter_mut().enumerate() {
-        let disk = if number < hubs_alike { enrolled.fork() } else { MemoryStore::new() };
+        let disk = if number < hubs_alike && !node.is_off { enrolled.fork() } else { MemoryStore::new() };
         // Each disk has random numbers of its own, so its failures do not affect other random decisions.
         let seed = seed.wrapping_mul(DISKS_MAX).wrapping_add(number as u64);
         node.disk = FaultyStore::new(disk, seed, counts.clone());
@@ -65,7 +67,7 @@ pub(crate) fn fleet(scenario: &Scenario, seed: u64, counts: &FaultCounts) -> Vec
 /// Returns the hubs that a site's nodes dial: those of its own region, then those of the next one.
 ///
 /// Successive sites start with different hubs.
-fn hubs_for(scenario: &Scenario, site: usize) -> Vec<NodeId> {
+pub(crate) fn hubs_for(scenario: &Scenario, site: usize) -> Vec<NodeId> {
     let region = scenario.region_of_site(site);
     let mut hubs = scenario.hubs_of(region);
     let first = site / scenario.regions % hubs.len();
@@ -81,19 +83,19 @@ fn region_name(region: usize) -> String {
 }
 
 /// Returns the identity with a numbered key. Every start has its own boot.
-fn identity(number: usize) -> Config {
+pub(crate) fn identity(number: usize) -> Config {
     let number = u16::try_from(number).expect("a simulated fleet has fewer than 65,536 nodes");
     Config { fleet: testing::fleet(), key: testing::key(number), boot: testing::boot(0) }
 }
 
-fn uplink(targets: Vec<NodeId>) -> Uplink {
+pub(crate) fn uplink(targets: Vec<NodeId>) -> Uplink {
     Uplink { targets, next: 0, attempts: 0, connection: None, home_first: false }
 }
 
 /// Returns a disk with the authority's events, and with the earlier history of the sites.
 fn enrolments(scenario: &Scenario, nodes: &[Node]) -> MemoryStore {
     let mut authority = testing::open(MemoryStore::new(), testing::AUTHORITY, 1);
-    for (written, node) in nodes.iter().enumerate() {
+    for (written, node) in nodes.iter().enumerate().filter(|(_, node)| !node.is_off) {
         let key = node.author().to_string();
         match &node.kind {
             PeerKind::Hub { name, region } => {
@@ -290,6 +292,10 @@ fn checkpoint(world: &mut World) -> Result<(), Broken> {
 
 /// Writes a checkpoint for a document of a site if its history is too long, as edges do.
 pub(crate) fn keep_short(world: &mut World, node: NodeId, document: &Document) -> Result<(), Broken> {
+    // No replica can prove a fork whose first event was pruned: see "Forks" in `docs/SECURITY.md`.
+    if world.churn.plan.fork_every_ms > 0 {
+        return Ok(());
+    }
     close_boots(world, node)?;
     let Some(policy) = world.scenario.work.history else { return Ok(()) };
     let Some(running) = &world.nodes[node].running else { return Ok(()) };
@@ -309,6 +315,7 @@ fn close_boots(world: &mut World, node: NodeId) -> Result<(), Broken> {
     };
     let now = world.now;
     let clock = world.clock(node);
+    let is_excused = may_be_refused(world, node);
     let Some(Running { replica, engine, .. }) = &mut world.nodes[node].running else { return Ok(()) };
     if !engine.has_all_of(&scope, replica) {
         return Ok(());
@@ -318,6 +325,7 @@ fn close_boots(world: &mut World, node: NodeId) -> Result<(), Broken> {
     match replica.close_boots(&scope, policy, clock) {
         Ok(_) => {}
         Err(WriteError::Store(error)) => return disks::fail(world, node, &error),
+        Err(WriteError::Forbidden(_)) if is_excused => return Ok(()),
         Err(error) => return Err(Broken::new(now, "closing", format!("node {node}: {error}"))),
     }
     world.totals.closings += u64::from(closed_before(replica) > before);
@@ -328,10 +336,12 @@ fn write_checkpoint(world: &mut World, node: NodeId, document: &Document) -> Res
     let now = world.now;
     let run = world.nodes[node].run;
     let clock = world.clock(node);
+    let is_excused = may_be_refused(world, node);
     let Some(running) = &mut world.nodes[node].running else { return Ok(()) };
     match running.replica.checkpoint(document, clock) {
         Ok(_) => {}
         Err(WriteError::Store(error)) => return disks::fail(world, node, &error),
+        Err(WriteError::Forbidden(_)) if is_excused => return Ok(()),
         Err(error) => return Err(Broken::new(now, "checkpoint", format!("node {node}: {error}"))),
     }
     world.totals.checkpoints += 1;
@@ -339,19 +349,46 @@ fn write_checkpoint(world: &mut World, node: NodeId, document: &Document) -> Res
     Ok(())
 }
 
+/// Returns whether a node of a site has a reason to refuse its own writes.
+fn may_be_refused(world: &World, node: NodeId) -> bool {
+    let node = &world.nodes[node];
+    let is_allowed = |running: &Running| {
+        let authority = running.replica.authority();
+        authority.is_enrolled(&node.author()) && !authority.is_revoked(&node.author())
+    };
+    !node.running.as_ref().is_some_and(is_allowed)
+}
+
 /// Signs a change with a site's key that only operators may make. The test passes it to a hub, which must
 /// refuse it.
 fn overstep(world: &mut World) -> Result<(), Broken> {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(site) = site_of(world, node) else { return Ok(()) };
-    let boot = Boot::of_hub(world.random.bytes16());
     let now = world.now;
+    let record = sign_void(world, node, World::document(DocumentKind::Site, &site), SCHEMA_VERSION);
+    let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
+    let Some(running) = &mut world.nodes[hub].running else { return Ok(()) };
+    let merged = match running.replica.merge(&[record]) {
+        Ok(merged) => merged,
+        Err(MergeError::Store(error)) => return disks::fail(world, hub, &error),
+        Err(error) => return Err(Broken::new(now, "merge", format!("hub {hub}: {error}"))),
+    };
+    if merged.accepted > 0 {
+        return Err(Broken::new(now, "authority", format!("hub {hub} took what node {node} may not write")));
+    }
+    world.totals.refused += merged.refused.len() as u64;
+    Ok(())
+}
+
+/// Returns a record by a node's key that writes [`VOID_VALUE`] into a document, in a boot of its own.
+pub(crate) fn sign_void(world: &mut World, node: NodeId, document: Document, schema: u32) -> Vec<u8> {
+    let boot = Boot::of_hub(world.random.bytes16());
     let time_ms = world.clock(node);
     let fleet = world.fleet;
     let header = Header {
-        schema: SCHEMA_VERSION,
+        schema,
         fleet,
-        document: World::document(DocumentKind::Site, &site),
+        document,
         incarnation: 1,
         chain: ChainId { author: world.nodes[node].author(), boot },
         author_seq: 1,
@@ -368,29 +405,17 @@ fn overstep(world: &mut World) -> Result<(), Broken> {
     let operations = vec![Operation::Put { path: "/spec/vars/owner".into(), value }];
     let event = Arc::new(Event::new(header, operations));
     let group = Group::sign(&world.nodes[node].identity.key, vec![event]);
-    let record = Record::Group(group).encode();
-    let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
-    let Some(running) = &mut world.nodes[hub].running else { return Ok(()) };
-    let merged = match running.replica.merge(&[record]) {
-        Ok(merged) => merged,
-        Err(MergeError::Store(error)) => return disks::fail(world, hub, &error),
-        Err(error) => return Err(Broken::new(now, "merge", format!("hub {hub}: {error}"))),
-    };
-    if merged.accepted > 0 {
-        return Err(Broken::new(now, "authority", format!("hub {hub} took what node {node} may not write")));
-    }
-    world.totals.refused += merged.refused.len() as u64;
-    Ok(())
+    Record::Group(group).encode()
 }
 
-fn site_of(world: &World, node: NodeId) -> Option<String> {
+pub(crate) fn site_of(world: &World, node: NodeId) -> Option<String> {
     match &world.nodes[node].kind {
         PeerKind::Site { site, .. } => Some(site.clone()),
         PeerKind::Hub { .. } => None,
     }
 }
 
-fn put(kind: DocumentKind, name: &str, resource: Value) -> (Document, ChangeRequest) {
+pub(crate) fn put(kind: DocumentKind, name: &str, resource: Value) -> (Document, ChangeRequest) {
     (World::document(kind, name), ChangeRequest::Put(whole(kind, name, resource)))
 }
 

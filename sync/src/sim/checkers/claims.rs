@@ -1,0 +1,106 @@
+//! Checks what nodes say about others, by a look at the disks of these others.
+//!
+//! A node cannot know that its peer has lost a disk, or is a copy. So claims about such peers are not checked.
+
+use driftless_core::event::version_vector::Vector;
+use driftless_core::name::Scope;
+
+use crate::sim::node::{Node, NodeId};
+use crate::sim::report::Broken;
+use crate::sim::work::Release;
+use crate::sim::world::World;
+
+/// Checks that a peer durably holds what a node says that it has acknowledged.
+pub(crate) fn acknowledgements(world: &World) -> Result<(), Broken> {
+    for (id, _, running) in world.running() {
+        // Two hubs take a scope for equal until they have found what differs.
+        for session in running
+            .engine
+            .sessions
+            .values()
+            .filter(|session| !session.is_comparing() && !session.root_differs)
+        {
+            let Some((peer_id, peer)) = peer_of(world, id, session.id) else { continue };
+            for (scope, known) in
+                session.scopes.all_known().filter(|(scope, _)| is_steady(world, peer, scope))
+            {
+                if lacks(peer, scope, &known.acked) {
+                    let detail =
+                        format!("node {id} says that node {peer_id} holds more of {scope} than it does");
+                    return Err(Broken::new(world.elapsed_ms(), "acknowledgements", detail));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a site of another hub holds what this hub holds for it, if this hub calls it synced.
+pub(crate) fn synced_sites(world: &World) -> Result<(), Broken> {
+    let hubs = || world.nodes.iter().filter(|node| node.kind.is_hub());
+    if hubs().any(|hub| hub.forgot > 0) || hubs().count() > world.scenario.hubs {
+        return Ok(());
+    }
+    for (hub, site, is_synced) in said_of_sites(world) {
+        let nodes = || world.nodes.iter().filter(|node| node.kind.own_scope().as_ref() == Some(&site));
+        let Some(replica) = world.replica(hub).filter(|_| is_synced == Some(true)) else { continue };
+        for scope in nodes().take(1).flat_map(|node| node.first_interest.listed()) {
+            let held = replica.vector(scope);
+            if nodes().all(|node| is_steady(world, node, scope) && lacks(node, scope, &held)) {
+                let detail = format!("hub {hub} calls {site} synced, which lacks events of {scope}");
+                return Err(Broken::new(world.elapsed_ms(), "synced sites", detail));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that in a fleet at rest every hub calls the sites of every other hub synced.
+pub(crate) fn all_sites_synced(world: &World) -> Result<(), Broken> {
+    match said_of_sites(world).into_iter().find(|(_, _, is_synced)| *is_synced != Some(true)) {
+        None => Ok(()),
+        Some((hub, site, said)) => {
+            Err(Broken::new(world.elapsed_ms(), "synced sites", format!("hub {hub} says {said:?} of {site}")))
+        }
+    }
+}
+
+/// Lists what each hub says of each site that is connected to another hub.
+fn said_of_sites(world: &World) -> Vec<(NodeId, Scope, Option<bool>)> {
+    let mut said = vec![];
+    for (id, _, running) in
+        world.running().filter(|(_, node, _)| node.kind.is_hub() && node.release != Release::First)
+    {
+        let lags = running.engine.site_lags();
+        for site in world.nodes.iter().filter_map(|node| node.kind.own_scope()) {
+            let heard = running.engine.presence().site(&site).filter(|heard| heard.lease.is_connected());
+            if let Some(hub) = heard.and_then(|heard| heard.hub) {
+                let is_synced = lags.get(&hub.name).map(|lag| lag.is_synced(&site));
+                said.push((id, site, is_synced));
+            }
+        }
+    }
+    said
+}
+
+/// Returns the machine at the other end of a session.
+fn peer_of(world: &World, node: NodeId, session: crate::proto::SessionId) -> Option<(NodeId, &Node)> {
+    let (connection, side) = world.network.by_session.get(&(node, session))?;
+    let peer = world.network.connections.get(connection)?.ends[1 - side].node;
+    Some((peer, &world.nodes[peer]))
+}
+
+/// Returns whether a node has held on to all that it ever held of a scope.
+fn is_steady(world: &World, node: &Node, scope: &Scope) -> bool {
+    node.forgot == 0
+        && !node.is_off
+        && node.first_interest.contains(scope)
+        && !world.churn.closed.contains(scope)
+}
+
+/// Chains that sites prune do not count. A node acknowledges a gap while it still waits for the checkpoint that proves it.
+fn lacks(node: &Node, scope: &Scope, claimed: &Vector) -> bool {
+    let mut kept =
+        claimed.iter().filter(|(chain, _)| !chain.is_closing() && chain.boot.started_ms().is_none());
+    kept.any(|(chain, head)| node.holds(scope, &chain) < head.last_place())
+}

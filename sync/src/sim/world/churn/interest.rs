@@ -1,0 +1,96 @@
+//! Sites that take up and leave applications.
+//!
+//! The nodes of a site follow its configuration, each at its own time. So their changes of interest cross on the wire.
+//! A node starts with the scopes that every site has, as an edge does, and adds the others a moment later.
+
+use std::collections::BTreeSet;
+
+use driftless_core::name::{Kind, Scope};
+use driftless_core::replica::Write;
+use serde_json::json;
+
+use super::{Step, later};
+use crate::proto::{Interest, PeerKind};
+use crate::sim::node::NodeId;
+use crate::sim::report::Broken;
+use crate::sim::work::{NAMESPACE, Release};
+use crate::sim::world::{World, disks, faults, workload};
+
+/// Applications that sites take up and leave.
+const APPS: [&str; 2] = ["crm", "kiosk"];
+
+/// Lets a site take up an application, or leave it.
+pub(super) fn change(world: &mut World) {
+    let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return };
+    let Some(site) = world.nodes[node].kind.own_scope() else { return };
+    let app = Scope::catalog(NAMESPACE, any_app(world));
+    let wanted = world.churn.wanted.entry(site.clone()).or_default();
+    if !wanted.remove(&app) {
+        wanted.insert(app);
+    }
+    world.totals.note_fault("changes of interest");
+    for node in 0..world.nodes.len() {
+        if world.nodes[node].kind.own_scope().as_ref() == Some(&site) {
+            follow_later(world, node);
+        }
+    }
+}
+
+/// Plans that a node takes up the interest of its site: within a round trip, or seconds later.
+pub(crate) fn follow_later(world: &mut World, node: NodeId) {
+    if world.churn.changes_interest() && !world.nodes[node].kind.is_hub() {
+        let ms = if world.random.chance(700) { 100 } else { 2_000 };
+        later(world, 0..ms, Step::Follow { node, run: world.nodes[node].run });
+    }
+}
+
+/// Gives a node the interest of its site.
+pub(super) fn follow(world: &mut World, node: NodeId, run: u64) -> Result<(), Broken> {
+    let (now, interest) = (world.now, wanted(world, node));
+    let is_same_run = world.nodes[node].run == run;
+    let Some(running) = world.nodes[node].running.as_ref().filter(|_| is_same_run) else { return Ok(()) };
+    // A hub that was restored may have lost what only this node still holds.
+    let mut kept = running.held();
+    kept.retain(|scope, _| interest.contains(scope));
+    faults::exempt_lost(world, node, &kept);
+    let Some(running) = &mut world.nodes[node].running else { return Ok(()) };
+    running.left_over.retain(|scope| !interest.contains(scope));
+    let mut outputs = vec![];
+    if let Err(error) = running.engine.set_interest(now, interest, &mut running.replica, &mut outputs) {
+        return disks::fail(world, node, &error);
+    }
+    world.commit_soon(node, run);
+    world.carry_out(node, outputs)
+}
+
+/// Returns what a node should want now.
+pub(crate) fn wanted(world: &World, node: NodeId) -> Interest {
+    let first = &world.nodes[node].first_interest;
+    let Some(site) = world.nodes[node].kind.own_scope() else { return first.clone() };
+    let apps = world.churn.wanted.get(&site).into_iter().flatten();
+    let scopes: BTreeSet<Scope> =
+        first.listed().chain(apps).cloned().chain(entries_of(world, node)).collect();
+    Interest::Scopes(scopes)
+}
+
+/// Returns the scope of a site's entries if this node wants it. It does once all hubs and its whole site know entries.
+fn entries_of(world: &World, node: NodeId) -> Option<Scope> {
+    let PeerKind::Site { site, .. } = &world.nodes[node].kind else { return None };
+    let mut old = world.nodes.iter().filter(|other| other.release == Release::First);
+    let is_held_back = old.any(|other| other.kind.is_hub() || other.kind.is_of_site(&world.nodes[node].kind));
+    (world.churn.plan.upgrade_every_ms > 0 && !is_held_back).then(|| Scope::entries(NAMESPACE, site))
+}
+
+/// Lets an operator add a release to an application that only some sites want.
+pub(super) fn write(world: &mut World) -> Result<(), Broken> {
+    let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
+    let (app, number) = (any_app(world), world.totals.writes);
+    let spec =
+        json!({"app": app, "version": format!("1.0.{number}"), "digest": format!("sha256:{number:064x}")});
+    let (document, change) = workload::put(Kind::Release, &format!("{app}.r{number}"), json!({"spec": spec}));
+    world.write(hub, Write::new(document, change, "ann", world.clock(hub))).map(|_| ())
+}
+
+fn any_app(world: &mut World) -> &'static str {
+    APPS[world.random.below(APPS.len() as u64) as usize]
+}

@@ -1,0 +1,119 @@
+//! Machines that are restored, cloned, or switched off for good.
+
+use driftless_core::event::version_vector::Vector;
+use driftless_core::ids::Boot;
+use driftless_core::replica::{Config, Replica};
+use driftless_core::store::{FaultyStore, MemoryStore};
+
+use super::{Step, later};
+use crate::bundle::{Exporter, Head, Importer, Outline, Parts, Purpose};
+use crate::proto::Interest;
+use crate::sim::node::{Held, Node, NodeId};
+use crate::sim::report::Broken;
+use crate::sim::world::{DOWN_MS, Happening, World, faults};
+
+/// Time for which a surplus machine still runs.
+const LEAVING_MS: std::ops::Range<u64> = 500..12_000;
+
+/// Gives a node a new disk: one from a snapshot of an older state, or else an empty one.
+pub(super) fn restore(world: &mut World) -> Result<(), Broken> {
+    let Some(node) = world.any_running(|_| true) else { return Ok(()) };
+    let (held, disk) = match world.nodes[node].image.take() {
+        Some((_, image)) => {
+            let restored = through_snapshot(&world.nodes[node], image);
+            restored.map_err(|error| {
+                Broken::new(world.elapsed_ms(), "snapshot", format!("node {node}: {error}"))
+            })?
+        }
+        None if world.random.chance(300) && has_another_hub(world, node) => Default::default(),
+        None => {
+            faults::take_image(world, node);
+            return Ok(());
+        }
+    };
+    world.totals.note_fault(if held.is_empty() { "emptied disks" } else { "restored snapshots" });
+    faults::replace_disk(world, node, held, FaultyStore::new(disk, 0, world.disk_faults.clone()));
+    Ok(())
+}
+
+/// Returns whether another hub knows of a hub. If none did, an empty disk would end the fleet.
+fn has_another_hub(world: &World, node: NodeId) -> bool {
+    let knows = |hub: NodeId| {
+        world.replica(hub).is_some_and(|replica| replica.authority().is_enrolled(&world.nodes[0].author()))
+    };
+    (0..world.scenario.hubs).any(|hub| hub != node && knows(hub))
+}
+
+/// Writes a snapshot of a disk, and restores it to an empty one. Both must then hold the same.
+fn through_snapshot(
+    node: &Node,
+    disk: FaultyStore,
+) -> Result<(Held, MemoryStore), Box<dyn std::error::Error>> {
+    let config = Config { boot: Boot::default(), ..node.identity.clone() };
+    let old = Replica::open(disk, config.clone())?;
+    let mut new = Replica::open(MemoryStore::new(), config)?;
+    let head = Head {
+        fleet: old.fleet(),
+        purpose: Purpose::Snapshot,
+        key: old.author(),
+        maker: node.kind.clone(),
+        boot: old.boot(),
+        made_ms: 0,
+        position: old.position(),
+        certificates: vec![],
+    };
+    let outlines = old.scopes().map(|scope| Outline::of(&old, scope, &Vector::default())).collect();
+    let mut exporter = Exporter::new(head, outlines, vec![]);
+    let (mut parts, mut importer) = (Parts::default(), Importer::new(Interest::All));
+    while let Some(bytes) = exporter.step(&old)? {
+        parts.push(&bytes);
+        while let Some(part) = parts.take()? {
+            importer.take(part, &mut new)?;
+            new.commit()?;
+        }
+    }
+    parts.finish()?;
+    if let Some(scope) = old.scopes().find(|scope| old.digest(scope) != new.digest(scope)) {
+        return Err(
+            format!("{scope} is {:?}, and comes back as {:?}", old.vector(scope), new.vector(scope)).into()
+        );
+    }
+    let held = new.scopes().map(|scope| (scope.clone(), new.vector(scope))).collect();
+    Ok((held, new.store().fork()))
+}
+
+/// Starts a second machine from the disk of a hub or an edge.
+pub(super) fn clone(world: &mut World) {
+    let Some(original) = world.any_running(|_| true) else { return };
+    let node = faults::add_copy(world, original);
+    world.schedule(world.now, Happening::Start { node });
+    retire_later(world, node);
+}
+
+/// Starts a second machine from the memory of an edge. It continues the boot of its original.
+pub(super) fn fork(world: &mut World) -> Result<(), Broken> {
+    let Some(original) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
+    let Some(boot) = world.replica(original).map(|replica| replica.boot()) else { return Ok(()) };
+    let node = faults::add_copy(world, original);
+    [original, node].into_iter().for_each(|node| world.nodes[node].is_forked = true);
+    world.churn.voided.extend(world.nodes[node].kind.own_scope());
+    world.totals.note_fault("forked nodes");
+    retire_later(world, node);
+    world.start_as(node, boot)
+}
+
+/// Plans the end of a machine.
+pub(super) fn retire_later(world: &mut World, node: NodeId) {
+    world.churn.leaving.insert(node);
+    later(world, LEAVING_MS, Step::Retire { node });
+}
+
+/// Switches a machine off for good. What only its disk held is lost.
+pub(super) fn retire(world: &mut World, node: NodeId) {
+    if world.churn.leaving.remove(&node) {
+        faults::exempt_lost(world, node, &Held::new());
+        world.crash(node, DOWN_MS);
+        world.nodes[node].at_rest.clear();
+        world.nodes[node].is_off = true;
+    }
+}

@@ -1,0 +1,117 @@
+//! Writes at simulated nodes: a node stages them, commits them, and acknowledges them.
+
+use driftless_core::event::ChainId;
+use driftless_core::name::Scope;
+use driftless_core::replica::{ChangeRequest, Write, WriteError};
+
+use super::{Happening, World, disks, reported_values, workload};
+use crate::proto::Input;
+use crate::sim::follow::Followed;
+use crate::sim::node::{Acknowledged, Audience, NodeId, Written};
+use crate::sim::report::Broken;
+
+/// Duration of a commit.
+pub(super) const COMMIT_MS: std::ops::Range<u64> = 1..6;
+
+impl World {
+    pub(super) fn commit(&mut self, node: NodeId, run: u64) -> Result<(), Broken> {
+        if self.nodes[node].run != run {
+            return Ok(());
+        }
+        let now = self.now;
+        let away_until = self.nodes[node].away_until;
+        let Some(running) = &mut self.nodes[node].running else { return Ok(()) };
+        running.commit_due = false;
+        let committed = match running.replica.commit() {
+            Ok(committed) => committed,
+            Err(error) => return disks::fail(self, node, &error),
+        };
+        let written = std::mem::take(&mut running.written);
+        let replica = &running.replica;
+        let chain = ChainId { author: replica.author(), boot: replica.boot() };
+        self.follower.committed((node, replica), &committed.scopes, (now, away_until));
+        let durable = written.into_iter().map(|written| {
+            let scope = written.document.scope();
+            let seq = replica.vector(&scope).seq(&chain);
+            (scope, seq, written)
+        });
+        for (scope, seq, written) in durable.collect::<Vec<_>>() {
+            self.acknowledge(node, (scope, chain, seq), written);
+        }
+        self.note(2, node, &committed.position.to_le_bytes());
+        self.feed(node, Input::Committed { changed: committed.scopes.into_iter().collect() })
+    }
+
+    /// Acknowledges a write as durable.
+    fn acknowledge(&mut self, node: NodeId, (scope, chain, seq): (Scope, ChainId, u64), written: Written) {
+        let at_ms = self.now;
+        self.totals.acknowledged += 1;
+        if let Some(audience) = written.follow {
+            let concerned = |other: &NodeId| {
+                let kind = &self.nodes[*other];
+                *other != node
+                    && match audience {
+                        Audience::Hubs => kind.kind.is_hub(),
+                        Audience::Everybody => kind.interest().contains(&scope),
+                    }
+            };
+            let lacking = (0..self.nodes.len()).filter(concerned).collect();
+            let change = Followed { chain, seq, at_ms, audience, lacking };
+            self.follower.follow(scope.clone(), change);
+        }
+        let Written { document, event, number, .. } = written;
+        if let Some(number) = number {
+            let writer = (node, self.nodes[node].forgot);
+            self.values.note(&document, writer, number, (chain, seq));
+        }
+        let writes = self.acknowledged.get(&(scope.clone(), chain)).map_or(0, |before| before.writes) + 1;
+        self.acknowledged.insert((scope, chain), Acknowledged { node, at_ms, document, event, seq, writes });
+    }
+
+    /// Writes to a node as a person or program would. Returns false if the node refuses the write or is down.
+    pub(crate) fn write(&mut self, node: NodeId, write: Write) -> Result<bool, Broken> {
+        self.write_followed(node, write, None)
+    }
+
+    /// Writes to a node, and follows the change to its audience.
+    pub(crate) fn write_followed(
+        &mut self,
+        node: NodeId,
+        write: Write,
+        follow: Option<Audience>,
+    ) -> Result<bool, Broken> {
+        let now = self.now;
+        let run = self.nodes[node].run;
+        let document = write.document.clone();
+        let number = match &write.change {
+            ChangeRequest::Put(resource) => reported_values::number_in(&document, resource),
+            _ => None,
+        };
+        let Some(running) = &mut self.nodes[node].running else { return Ok(false) };
+        match running.replica.write(write) {
+            Ok(written) => {
+                running.written.extend(written.event.map(|event| Written {
+                    document: document.clone(),
+                    event,
+                    number,
+                    follow,
+                }));
+                self.commit_soon(node, run);
+                self.totals.writes += 1;
+                workload::keep_short(self, node, &document).map(|()| true)
+            }
+            Err(WriteError::Forbidden(_) | WriteError::NotFound(_)) => Ok(false),
+            Err(WriteError::Forked) if self.nodes[node].is_forked => Ok(false),
+            Err(WriteError::Store(error)) => disks::fail(self, node, &error).map(|()| false),
+            Err(error) => Err(Broken::new(now, "write", format!("node {node}: {error}"))),
+        }
+    }
+
+    pub(crate) fn commit_soon(&mut self, node: NodeId, run: u64) {
+        let Some(running) = &mut self.nodes[node].running else { return };
+        if !std::mem::replace(&mut running.commit_due, true) {
+            let at = self.now + self.random.within(COMMIT_MS);
+            self.schedule(at, Happening::Commit { node, run });
+        }
+    }
+}
