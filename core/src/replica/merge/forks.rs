@@ -248,3 +248,23 @@ impl Admission {
         Ok(false)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{author, boot};
+
+    #[test]
+    fn trust_in_one_chain_leaves_the_other_suspects() {
+        let scopes = [Scope::fleet(), Scope::profiles("acme")];
+        let chains = [1, 2].map(|number| ChainId { author: author(1), boot: boot(number) });
+        let all = || scopes.iter().flat_map(|scope| chains.map(|chain| (scope.clone(), chain)));
+        let mut suspects = Suspects::default();
+        for (scope, chain) in all() {
+            suspects.add(Suspect { scope, chain, own: BTreeMap::new(), own_to: 0, unproven: 0, agreed: 0 });
+        }
+        suspects.trust(&scopes[0], &chains[0]);
+        let left: Vec<bool> = all().map(|(scope, chain)| suspects.is_suspect(&scope, &chain)).collect();
+        assert_eq!(left, [false, true, true, true]);
+    }
+}

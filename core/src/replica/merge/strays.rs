@@ -196,3 +196,40 @@ impl Admission {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+    use crate::name::Kind;
+    use crate::replica::tests::fleet;
+    use crate::testing::put;
+
+    #[test]
+    fn the_oldest_strays_go_when_their_bytes_exceed_the_limit() {
+        let (mut hub, ..) = fleet();
+        for number in 0..300 {
+            let values = json!({"text": format!("{number:x<30000}")});
+            let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": values});
+            put(&mut hub, Kind::Profile, "acme", "large", json!({"spec": spec}));
+            hub.commit().unwrap();
+        }
+        let mut strays = Strays::default();
+        let mut kept = vec![];
+        for entry in hub.log(&Scope::profiles("acme"), 0, usize::MAX).unwrap().entries {
+            let Ok(Record::Group(group)) = Record::decode(hub.fleet(), &entry.bytes) else {
+                panic!("no group")
+            };
+            for event in group.events() {
+                strays.keep(&group, event);
+                kept.push(event.id());
+            }
+        }
+        let bytes: usize = strays.events.values().map(|(_, bytes)| bytes.len()).sum();
+        assert_eq!((kept.len(), strays.bytes), (300, bytes));
+        assert!((STRAYS_BYTES_MAX - 32_000..=STRAYS_BYTES_MAX).contains(&bytes), "{bytes}");
+        assert!(strays.take(&kept[0]).is_none() && strays.take(&kept[299]).is_some());
+    }
+}

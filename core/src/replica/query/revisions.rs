@@ -175,4 +175,18 @@ mod tests {
         assert!(!has(json!({"x": 2, "y": 3})), "no replica had it, in any order of arrival");
         assert_eq!(states_of_a.len(), 7);
     }
+
+    #[test]
+    fn a_walk_keeps_the_newest_states_up_to_its_limit() {
+        let places = STATES_KEPT_MAX + 10;
+        let mut walk = Walk {
+            events: vec![],
+            causes: vec![],
+            awaited: vec![1; places],
+            kept: BTreeMap::new(),
+            rebuilt: 0,
+        };
+        (0..places).for_each(|place| walk.keep(place, DocumentState::default()));
+        assert!(walk.kept.keys().copied().eq(10..places));
+    }
 }

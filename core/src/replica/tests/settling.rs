@@ -36,6 +36,48 @@ fn a_replica_that_was_killed_in_a_burst_reads_each_record_about_once() {
     same(&node, &reopened);
 }
 
+#[test]
+fn settling_up_to_a_position_leaves_later_commits_alone() {
+    let mut node = with_profiles(MemoryStore::new());
+    let settled = node.position();
+    go_round(&mut node, 16);
+    assert!(!node.settle_until(settled).unwrap());
+    assert!(node.settle_until(settled + 16).unwrap());
+    assert!(!node.settle_until(u64::MAX).unwrap(), "one part held all of it");
+}
+
+#[test]
+fn a_replica_drops_its_cached_documents_only_once_nothing_is_left_to_settle() {
+    let mut node = with_profiles(MemoryStore::new());
+    go_round(&mut node, 16);
+    let is_cached =
+        |node: &Replica| node.documents.held.catalog.state(&document(Kind::Profile, "p-0")).is_some();
+    assert!(node.settle_some().unwrap() && is_cached(&node));
+    while node.settle_some().unwrap() {}
+    assert!(!is_cached(&node));
+}
+
+/// Each event builds on one that no value refers to any more, so the replica has to look into its log.
+#[test]
+fn concurrent_changes_of_many_documents_share_their_reads_of_the_log() {
+    let mut node = with_profiles(MemoryStore::new());
+    go_round(&mut node, PROFILES);
+    node.settle().unwrap();
+    node.flush_store().unwrap();
+    let mut other = open(node.store().fork(), HUB_A, 2);
+    go_round_from(&mut other, PROFILES, PROFILES);
+    go_round_from(&mut node, 2 * PROFILES, 2 * PROFILES);
+    node.settle().unwrap();
+    let log = node.log(&Scope::profiles("acme"), 0, usize::MAX).unwrap();
+    let log_bytes: usize = log.entries.iter().map(|entry| entry.bytes.len()).sum();
+    let before = node.store().reads().bytes;
+
+    assert_eq!(carry(&other, &mut node).accepted, PROFILES);
+
+    let passes = (node.store().reads().bytes - before) / log_bytes as u64;
+    assert!(passes < PROFILES / 4, "{passes} passes over the log");
+}
+
 fn with_profiles<S: Store>(store: S) -> Replica<S> {
     let mut node = open(store, HUB_A, 1);
     carry(&enrolled(&[("hub-a", HUB_A)], &[]), &mut node);
@@ -49,7 +91,11 @@ fn with_profiles<S: Store>(store: S) -> Replica<S> {
 
 /// Changes the profiles in turn, 16 with each commit.
 fn go_round(node: &mut Replica, changes: u64) {
-    for change in 0..changes {
+    go_round_from(node, 0, changes);
+}
+
+fn go_round_from(node: &mut Replica, first: u64, changes: u64) {
+    for change in first..first + changes {
         let document = document(Kind::Profile, &format!("p-{}", change % PROFILES));
         let patch = json!({"spec": {"values": {"change": change}}});
         node.write(Write::new(document, ChangeRequest::MergePatch(patch), "ann", 1)).unwrap();

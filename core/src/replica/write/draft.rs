@@ -281,4 +281,14 @@ mod tests {
         assert_eq!(hub.merge(&[&signed]).unwrap().accepted, 0);
         assert!(hub.draft(&write, chain).unwrap().is_none(), "it would change nothing more");
     }
+
+    #[test]
+    fn one_event_takes_operations_up_to_their_limit() {
+        let check = |count| check_one_event(&vec![Operation::Delete { path: "/a".to_owned() }; count]);
+        assert!(check(OPERATIONS_MAX).is_ok());
+        assert!(matches!(
+            check(OPERATIONS_MAX + 1),
+            Err(WriteError::TooLarge { what: "changed values", .. })
+        ));
+    }
 }

@@ -186,6 +186,25 @@ fn a_copy_writes_its_offline_events_again_when_its_boot_is_retired() {
 }
 
 #[test]
+fn a_copy_writes_again_only_the_values_that_would_be_lost() {
+    let (mut hub, _, mut edge) = fleet_of_boots();
+    let machine = |model| json!({"spec": {"os": "linux", "model": model}});
+    put(&mut edge, Kind::Machine, "acme", "store-17.m2", machine("old"));
+    edge.commit().unwrap();
+    let mut copy = restart(&edge, 99);
+    put(&mut copy, Kind::Machine, "acme", "store-17.m2", machine("new"));
+    copy.commit().unwrap();
+    starts(&mut edge, 8, &mut hub);
+    close(&mut edge, POLICY);
+    carry(&edge, &mut copy);
+    let history = copy.history(&document(Kind::Machine, "store-17.m2")).unwrap();
+    let again = history.iter().filter(|entry| entry.event.header().chain.boot == copy.boot());
+    let paths: Vec<&str> =
+        again.flat_map(|entry| entry.event.operations()).map(|operation| operation.path()).collect();
+    assert_eq!(paths, ["/spec/model"]);
+}
+
+#[test]
 fn a_disk_that_went_back_loses_nothing_that_a_hub_holds() {
     let (mut hub, _, mut edge) = fleet_of_boots();
     starts(&mut edge, 6, &mut hub);

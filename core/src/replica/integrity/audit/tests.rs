@@ -228,3 +228,22 @@ fn writes_go_on_while_a_scope_is_examined() {
     assert_eq!(found.findings, [], "{found:?}");
     assert_eq!(found.counts.documents + found.counts.documents_left, 5, "{found:?}");
 }
+
+#[test]
+fn a_document_that_changes_once_during_its_examination_is_examined_again() {
+    for step in 0..8 {
+        let mut node = after(|_| {});
+        let mut examination = node.begin_examination(&profiles()).unwrap();
+        let mut steps = 0..;
+        let found = loop {
+            if let Some(found) = node.examine_part(&mut examination, usize::MAX).unwrap() {
+                break found;
+            }
+            examination.work();
+            if steps.next() == Some(step) {
+                write(&mut node, 77);
+            }
+        };
+        assert_eq!((found.counts.documents, found.counts.documents_left), (5, 0), "step {step}: {found:?}");
+    }
+}

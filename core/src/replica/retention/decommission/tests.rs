@@ -74,6 +74,12 @@ fn a_decommissioned_site_leaves_every_hub_and_no_peer_brings_it_back() {
     assert_eq!(close(&mut a).unwrap(), held);
     assert_eq!((names(&a), a.vector(&store()).events(), a.era(&store())), (vec![], 1, 1));
     assert!(a.authority().is_revoked(&till.author()));
+    assert!(
+        b.vector(&store())
+            .iter()
+            .all(|(chain, _)| a.is_past(&store(), &chain) && !b.is_past(&store(), &chain))
+    );
+    assert!(a.vector(&store()).iter().all(|(chain, _)| !a.is_past(&store(), &chain)));
 
     machine(&mut till, "m2");
     let from_dark = carry(&till, &mut a);
