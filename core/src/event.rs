@@ -53,6 +53,11 @@ pub const EXTENSION_DECOMMISSION: u32 = 2;
 /// A write that is too large for one event becomes several. Its first event names it: see
 /// [`crate::replica::whole_writes`].
 pub const EXTENSION_CONTINUATION: u32 = 3;
+/// Extension that holds the [`Batch`] of a write.
+pub const EXTENSION_BATCH: u32 = 4;
+
+/// Random bytes that all writes of one command share. They let an operator take the command back as a whole.
+pub type Batch = [u8; 8];
 
 /// A chain: the events of one author and boot within a scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -117,6 +122,11 @@ pub struct Header {
 }
 
 impl Header {
+    /// Returns the batch of the write that this event begins, if it has one.
+    pub fn batch(&self) -> Option<Batch> {
+        self.extensions.get(&EXTENSION_BATCH)?.as_slice().try_into().ok()
+    }
+
     /// Returns this header for the first event of a boot that follows no other boot.
     pub(crate) fn alone(self) -> Self {
         Self { author_seq: 1, previous: None, succeeds: None, ..self }

@@ -15,7 +15,7 @@ use tracing::trace_span;
 use crate::document::checkpoint::{Checkpoint, CheckpointError};
 use crate::document::view::{FlattenError, difference};
 use crate::document::{DELETED_PATH, DocumentState, view};
-use crate::event::{EXTENSION_CHECKPOINT, Event, Operation};
+use crate::event::{Batch, EXTENSION_BATCH, EXTENSION_CHECKPOINT, Event, Operation};
 use crate::ids::{Author, EventId};
 use crate::json::pointer;
 use crate::name::Document;
@@ -201,7 +201,12 @@ impl Replica {
     /// The resource is validated as its kind's schema says. A change that changes nothing writes
     /// nothing.
     pub fn write(&mut self, write: Write) -> Result<Written, WriteError> {
-        let drafted = trace_span!("plan").in_scope(|| self.drafted(&write))?;
+        self.write_in(None, write)
+    }
+
+    /// Does the same as [`Replica::write`], and marks the change as a part of a batch.
+    pub fn write_in(&mut self, batch: Option<Batch>, write: Write) -> Result<Written, WriteError> {
+        let drafted = trace_span!("plan").in_scope(|| self.drafted(&write, batch))?;
         let _step = trace_span!("execute").entered();
         let Some(Drafted { author, events }) = drafted else {
             return Ok(Written { event: None, view: self.documents.get(&write.document)? });
@@ -216,7 +221,7 @@ impl Replica {
     }
 
     /// Checks a write. Returns `None` if it would change nothing.
-    fn drafted(&mut self, write: &Write) -> Result<Option<Drafted>, WriteError> {
+    fn drafted(&mut self, write: &Write, batch: Option<Batch>) -> Result<Option<Drafted>, WriteError> {
         self.check_writable()?;
         let author = self.index_for(write.author)?;
         let document = &write.document;
@@ -236,7 +241,8 @@ impl Replica {
             return Err(WriteError::VersionMismatch { document: document.clone(), expected, found: version });
         }
         let state = self.documents.load(document)?.unwrap_or_default();
-        let Some(draft) = write.draft(&state)? else { return Ok(None) };
+        let Some(mut draft) = write.draft(&state)? else { return Ok(None) };
+        draft.extensions.extend(batch.map(|batch| (EXTENSION_BATCH, batch.to_vec())));
         let events = draft.events(&self.documents.held, author, write, state)?;
         Ok(Some(Drafted { author, events }))
     }

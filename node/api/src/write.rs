@@ -15,7 +15,7 @@ pub(crate) mod warnings;
 
 use std::collections::BTreeMap;
 
-use driftless_core::event::NOTE_BYTES_MAX;
+use driftless_core::event::{Batch, NOTE_BYTES_MAX};
 use driftless_core::name::Document;
 use driftless_core::replica::{View, WriteError};
 use driftless_core::schema::{self, FieldError};
@@ -85,6 +85,8 @@ pub(crate) struct WriteRequest {
     pub(crate) wish: Wish,
     pub(crate) caller: Caller,
     pub(crate) reason: String,
+    /// The command that this write is a part of.
+    pub(crate) batch: Option<Batch>,
     pub(crate) time_ms: u64,
     /// The client's name as a manager of fields.
     pub(crate) manager: String,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::client::query::Query;
+use super::client::query::{Parameter, Query};
 use crate::telemetry::LogFormat;
 
 /// Options that every command takes.
@@ -117,12 +117,15 @@ pub struct Removal {
 impl Limit {
     /// Adds the limit to a request's query.
     pub(super) fn on(&self, path: Query) -> Query {
-        path.with_some("maxSites", self.max_sites())
+        path.with_parameter(self.max_sites())
     }
 
-    /// Returns the query parameter. With `--yes`, only a number counts.
-    pub(super) fn max_sites(&self) -> Option<&str> {
-        (!self.yes || self.max_sites.parse::<usize>().is_ok()).then_some(self.max_sites.as_str())
+    /// Returns the query parameter. With `--yes`, a number only passes the namespace's limit.
+    pub(super) fn max_sites(&self) -> Option<Parameter<'_>> {
+        match self.yes {
+            false => Some(("maxSites", &self.max_sites)),
+            true => self.max_sites.parse::<usize>().is_ok().then_some(("permitSites", &self.max_sites)),
+        }
     }
 }
 

@@ -74,7 +74,7 @@ fn is_sent_alone((resource, namespace, name): &Target, limit: &Limit) -> bool {
     let kind = resource.kind.parse::<Kind>();
     let document = kind.and_then(|kind| Document::new(kind, namespace, name));
     document.is_ok_and(|document| {
-        let is_looked_at = limit.max_sites().is_some() || document.kind() == Kind::Override;
+        let is_looked_at = !limit.yes || document.kind() == Kind::Override;
         is_looked_at && concerns_many(&document)
     })
 }

@@ -56,6 +56,7 @@ fn access_is_listed_and_ends_everywhere_for_certificates_and_tokens() {
             .iter()
             .all(|hub| mia.at(hub, &["auth", "whoami"]).code == 1 && !takes(&of_eu, hub))
     });
+    mia.at("hub-eu", &["auth", "whoami"]).refused(1, &["your certificate was revoked"]);
     assert!(takes(&of_eu, "store-01"), "a site that is cut off has not heard of it");
     fleet.heal("store-01");
     until("the site refuses both", || {

@@ -194,3 +194,69 @@ fn decommission_asks_at_a_terminal_and_has_a_dry_run() {
         assert_eq!(fleet.cli(HUB, &["get", "site", words(more)[0]]).code != 0, is_gone);
     }
 }
+
+#[test]
+fn with_yes_a_number_passes_a_limit_and_sets_none() {
+    let fleet = limited();
+    fleet.cli(HUB, &words("limit none")).ok();
+    let patch = r#"patch profile/store-base -p {"spec":{"values":{"a":1}}} --max-sites 3"#;
+    fleet.cli(HUB, &words(patch)).refused(1, &["at most 3 may change"]);
+    fleet.cli(HUB, &words(&format!("{patch} --yes"))).ok();
+    fleet.cli(HUB, &words("label sites --all class=depot --overwrite --max-sites 3 --yes")).ok();
+}
+
+#[test]
+fn a_whole_command_is_taken_back_within_the_limit() {
+    let fleet = limited();
+    let state = || {
+        let all = ["sites", "profiles"].map(|kind| fleet.json(HUB, &["get", kind])["items"].clone());
+        let items = all.iter().flat_map(|items| items.as_array().unwrap());
+        items
+            .map(|item| {
+                format!("{} {} {}", item["metadata"]["name"], item["metadata"]["labels"], item["spec"])
+            })
+            .collect::<Vec<_>>()
+    };
+    let before = state();
+    let rows: String = (1..=130).map(|number| format!("{number},Ghent\n")).collect();
+    let stores = fleet.file("more.csv", &format!("id,city\n{rows}"));
+    let profiles = [
+        PROFILE.replace("replicas: 2", "replicas: 3"),
+        PROFILE.replace("store-base", "new").replace("100", "50"),
+    ];
+    let profiles = fleet.file("two.yaml", &profiles.join("\n---\n"));
+    for (line, written, changes, sites) in [
+        (format!("apply -f {profiles}"), "profile/new", 2, 30),
+        (
+            format!("import {stores} --format stores --region eu --label class=depot"),
+            "site/store-99",
+            130,
+            130,
+        ),
+        ("label sites --all class=depot --overwrite".to_owned(), "site/store-7", 30, 30),
+    ] {
+        fleet.cli(HUB, &words(&format!("{line} --max-sites 30"))).ok();
+        let (changed, event) = (state(), last_entry(&fleet, written, "event"));
+        let revert = |more: &str| fleet.cli(HUB, &words(format!("revert {event} {more}").trim_end()));
+        assert!(revert("--dry-run --max-sites 30").ok().stderr.contains("Add --all"), "{line}");
+        revert("--all").refused(1, &["the namespace allows 12"]);
+        revert("--all --dry-run --max-sites 130").ok();
+        assert_eq!(state(), changed, "{line}");
+        let reverted = revert("--all --max-sites 130").ok();
+        assert!(
+            reverted.stderr.contains(&format!("{changes} of {changes} changes reverted")),
+            "{reverted:?}"
+        );
+        assert!(reverted.stderr.contains(&format!("configuration of {sites} sites")), "{reverted:?}");
+        assert_eq!(state(), before, "{line}");
+    }
+}
+
+#[test]
+fn tokens_are_made_for_the_sites_that_get_lists() {
+    let fleet = limited();
+    let names = fleet.cli(HUB, &words("get sites -o name")).ok().stdout;
+    let tokens = fleet.path("tokens").display().to_string();
+    fleet.cli_with(HUB, &words(&format!("token create --role edge --sites - -o {tokens}")), &names).ok();
+    assert!(fleet.path("tokens/store-30.token").exists());
+}

@@ -18,7 +18,9 @@ fn a_change_goes_wave_by_wave_and_is_taken_back_outside_any_window() {
     assert_eq!(running(&fleet, "new").len(), 1);
     let [first, later] = ["new", "old"].map(|release| running(&fleet, release)[0]);
     assert!(run(&fleet, &format!("why site/{first} release")).ok().stdout.contains("faster"));
-    assert!(!run(&fleet, &format!("why site/{later} release")).ok().stdout.contains("faster"));
+    assert!(!run(&fleet, &format!("why site/{first} release")).ok().stdout.contains("not the newest"));
+    let why = run(&fleet, &format!("why site/{later} release")).ok().stdout;
+    assert!(!why.contains("faster") && why.contains("not the newest"), "{why}");
     assert!(run(&fleet, &format!("trace profile/base --site {later}")).stdout.contains("has not admitted"));
     assert!(run(&fleet, "status").ok().stdout.contains("Running at wave-1"));
 

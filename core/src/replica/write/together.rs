@@ -19,7 +19,7 @@ impl Replica {
         let mut events = 0;
         let mut bytes = 0;
         for write in &writes {
-            let Some(drafted) = self.drafted(write)? else { continue };
+            let Some(drafted) = self.drafted(write, None)? else { continue };
             events += drafted.events.len();
             bytes += drafted.events.iter().map(|event| event.operations_bytes()).sum::<usize>();
         }

@@ -8,6 +8,9 @@
 //! again, with concurrent writes of others.
 //!
 //! The new event passes the checks and limits of any other write. `?dryRun=All` writes nothing.
+//! `?all=true` takes back the whole command that wrote the event: see [`batch`].
+
+mod batch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +47,7 @@ use crate::{Api, Caller};
 #[serde(default)]
 struct RevertQuery {
     force: Option<String>,
+    all: Option<String>,
 }
 
 /// JSON values by pointer.
@@ -74,6 +78,10 @@ pub(crate) async fn revert(
         let said = if said.is_empty() { String::new() } else { format!(": {said}") };
         written.reason = shortened(format!("revert {}{said}", event.id().short()), NOTE_BYTES_MAX);
     }
+    let is_forced = is_true(query.force.as_deref());
+    if is_true(query.all.as_deref()) {
+        return batch::revert(&api, &caller, event, &written, is_forced).await.map(Json);
+    }
     let document = event.header().document.clone();
     let mut request = new_write(&api, document, Wish::Delete, caller, &written).await?;
     if let Some(why) = subject.void {
@@ -82,7 +90,6 @@ pub(crate) async fn revert(
             why.message
         )));
     }
-    let is_forced = is_true(query.force.as_deref());
     let run = async |request| {
         let (own, event) = (api.clone(), Arc::clone(&event));
         api.write(move |held| taken_back(&own, held, &event, request, is_forced)).await?
@@ -105,6 +112,7 @@ pub(crate) async fn revert(
         answer = run(request).await?;
     }
     answer["sites"] = json!(sites);
+    answer["inBatch"] = json!(event.header().batch().is_some());
     Ok(Json(answer))
 }
 

@@ -128,7 +128,9 @@ impl Vouched {
 
 /// Returns the holder of the bearer token. A refusal is counted, and the log names the sender.
 fn holder_of_token(api: &Api, request: &Request) -> Result<Holder, StatusError> {
-    let token = bearer(request.headers()).ok_or_else(StatusError::unauthorized)?;
+    let has_certificate = request.extensions().get().is_some_and(|Presented(chain)| !chain.is_empty());
+    let refusal = if has_certificate { StatusError::refused_certificate } else { StatusError::unauthorized };
+    let token = bearer(request.headers()).ok_or_else(refusal)?;
     let newcomer = request.extensions().get::<Newcomer>();
     if token.starts_with(session::PREFIX) {
         let holder = session::holder(api, token).ok_or_else(StatusError::session_ended)?;

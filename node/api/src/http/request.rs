@@ -6,6 +6,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::Query;
 use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
+use driftless_core::event::Batch;
 use driftless_core::name::Document;
 use futures_util::StreamExt as _;
 use hyper::body::Body as _;
@@ -206,11 +207,27 @@ pub(crate) struct WriteQuery {
     pub(crate) reason: String,
     /// A parameter of Driftless: the maximum number of sites that the write may change.
     max_sites: Option<String>,
+    /// A parameter of Driftless: a number of sites that passes the namespace's limit, and sets no limit itself.
+    permit_sites: Option<String>,
+    /// A parameter of Driftless: 16 hex digits that all writes of one command share.
+    batch: Option<String>,
 }
 
 impl WriteQuery {
     pub(crate) fn max_sites(&self) -> Result<Option<MaxSites>, StatusError> {
-        MaxSites::parse(self.max_sites.as_deref())
+        MaxSites::parse(self.max_sites.as_deref(), self.permit_sites.as_deref())
+    }
+
+    pub(crate) fn batch(&self) -> Result<Option<Batch>, StatusError> {
+        let parse = |text: &str| {
+            let is_hex =
+                text.len() == 2 * size_of::<Batch>() && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+            let number = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
+            number
+                .map(u64::to_be_bytes)
+                .ok_or_else(|| StatusError::bad_request("batch: expected 16 hex digits"))
+        };
+        self.batch.as_deref().map(parse).transpose()
     }
 
     /// Makes the request a dry run if the options in its body say so.

@@ -63,6 +63,12 @@ impl StatusError {
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
+    /// The client presented a certificate that does not count.
+    pub(crate) fn refused_certificate() -> Self {
+        let message = "your certificate was revoked, has expired, or is of another fleet; ask an administrator for a new kubeconfig";
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+    }
+
     /// The client presented an invalid token.
     pub fn refused_token(why: &AccessError) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", why.to_string())

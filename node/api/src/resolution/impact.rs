@@ -52,6 +52,8 @@ struct Question {
     delete: Vec<Value>,
     /// Maximum number of changed sites, above which the node refuses the question.
     max_sites: Option<String>,
+    /// Number of changed sites that passes the limit of a namespace.
+    permit_sites: Option<String>,
     /// Whether the client only asks if it may make these changes. The limits of namespaces then count too.
     #[serde(default)]
     check: bool,
@@ -71,7 +73,7 @@ pub(crate) async fn of_question(
     if question.apply.len() + question.delete.len() > RESOURCES_MAX {
         return Err(StatusError::bad_request(format!("one request takes at most {RESOURCES_MAX} resources")));
     }
-    let max_sites = MaxSites::parse(question.max_sites.as_deref())?;
+    let max_sites = MaxSites::parse(question.max_sites.as_deref(), question.permit_sites.as_deref())?;
     let namespace = question.namespace.filter(|namespace| !namespace.is_empty());
     let namespace = namespace.unwrap_or_else(|| api.local().namespace.clone());
     let mut planned: BTreeMap<String, Vec<Planned>> = BTreeMap::new();
@@ -102,7 +104,7 @@ pub(crate) async fn of_question(
                 limited = true;
             }
         }
-        if max_sites.is_none() || (limited && planned.len() == 1) {
+        if matches!(max_sites, None | Some(MaxSites::Permit(_))) || (limited && planned.len() == 1) {
             return Ok(Json(json!({})));
         }
     }

@@ -16,7 +16,8 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::moves::REVISION_SLOT;
 use driftless_core::resolve::path::Path;
 use driftless_core::resolve::{
-    Contribution, ExplainError, Explanation, Layer, WhyNot, resolve_and_explain, short, why_not as term,
+    Contribution, ExplainError, Explanation, Layer, WhyNot, resolve_and_explain, revision, short,
+    why_not as term,
 };
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{applying_state, state_at};
@@ -83,6 +84,8 @@ struct Explained {
     explanation: Explanation,
     config_hash: String,
     states: States,
+    /// Profiles that the site gets at another revision than their newest, each with the newest.
+    pinned: Vec<Value>,
 }
 
 impl Explained {
@@ -106,12 +109,23 @@ impl Explained {
                 states.push((document, state));
             }
         }
-        Ok(Self { explanation, config_hash: resolution.config_hash, states })
+        let pinned = resolution.profiles.iter().filter_map(|used| {
+            let written = about.desired.profiles([&*used.name].into_iter()).pop()?;
+            let newest = revision(&written["spec"]);
+            (newest != used.revision).then(
+                || json!({"name": used.name, "revision": short(&used.revision), "newest": short(&newest)}),
+            )
+        });
+        let pinned = pinned.collect();
+        Ok(Self { explanation, config_hash: resolution.config_hash, states, pinned })
     }
 
     fn to_json(&self, site: &str) -> Value {
         let mut shown = explanation_json(&self.explanation, site, &self.states);
         shown["configHash"] = json!(self.config_hash);
+        if !self.pinned.is_empty() {
+            shown["pinned"] = json!(self.pinned);
+        }
         shown
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of `revert`, which takes back one event by another.
 
+mod batches;
 mod large_writes;
 
 use super::{Answer, *};

@@ -133,7 +133,11 @@ fn can_exceed(max_sites: MaxSites, document: &Document) -> bool {
         Kind::Override => document.owner().is_some(),
         _ => false,
     };
-    concerns_many(document) || (is_one && max_sites == MaxSites::Count(0))
+    match max_sites {
+        MaxSites::Permit(_) => false,
+        MaxSites::Count(0) if is_one => true,
+        MaxSites::Count(_) | MaxSites::Percent(_) => concerns_many(document),
+    }
 }
 
 /// A plan, and what the node needs to tell its effect on sites.

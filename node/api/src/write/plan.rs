@@ -4,6 +4,7 @@
 //! long as what it was planned on has not changed.
 
 use driftless_content::release::Release;
+use driftless_core::event::Batch;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Precondition, View, Write};
 use driftless_fleet::held::Held;
@@ -32,6 +33,7 @@ pub(crate) struct Plan {
     warnings: Vec<String>,
     by: String,
     reason: String,
+    batch: Option<Batch>,
     time_ms: u64,
     is_dry_run: bool,
     is_within_bounds: bool,
@@ -63,6 +65,7 @@ impl Plan {
             warnings,
             by: request.caller.name,
             reason: request.reason,
+            batch: request.batch,
             time_ms: request.time_ms,
             is_dry_run: request.dry_run,
             is_within_bounds: request.is_within_bounds,
@@ -131,7 +134,7 @@ impl Plan {
             author: None,
             precondition: Precondition::None,
         };
-        let written = held.write(write).map_err(|error| refusal(&self.document, error))?;
+        let written = held.write_in(self.batch, write).map_err(|error| refusal(&self.document, error))?;
         if self.document.kind() == Kind::Rollout {
             // One commit holds both, so a client that has its answer knows that the rollout has stopped.
             let mut writer =

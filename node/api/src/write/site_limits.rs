@@ -16,14 +16,21 @@ pub(crate) enum MaxSites {
     Count(usize),
     /// A percentage of the sites in the affected namespaces, but at least [`SITES_MIN`].
     Percent(u8),
+    /// The client sets no limit. So many sites pass the limit of the namespace.
+    Permit(usize),
 }
 
 impl MaxSites {
-    /// Parses a client's limit. A missing text means no limit.
-    pub(crate) fn parse(text: Option<&str>) -> Result<Option<Self>, StatusError> {
-        let read =
-            |text| Self::read(text).map_err(|why| StatusError::bad_request(format!("maxSites: {why}")));
-        text.filter(|text| !text.is_empty()).map(read).transpose()
+    /// Parses a client's limit, or else its permit. Without either there is no limit.
+    pub(crate) fn parse(limit: Option<&str>, permit: Option<&str>) -> Result<Option<Self>, StatusError> {
+        let parsed = match [limit, permit].map(|text| text.filter(|text| !text.is_empty())) {
+            [Some(limit), _] => Self::read(limit).map_err(|why| format!("maxSites: {why}")),
+            [None, Some(permit)] => {
+                permit.parse().map(Self::Permit).map_err(|_| format!("permitSites: {permit:?} is no count"))
+            }
+            [None, None] => return Ok(None),
+        };
+        parsed.map(Some).map_err(StatusError::bad_request)
     }
 
     /// Parses `10` or `25%`.
@@ -39,6 +46,7 @@ impl MaxSites {
         match self {
             Self::Count(count) => count,
             Self::Percent(percent) => (sites.saturating_mul(percent.into()) / 100).max(SITES_MIN),
+            Self::Permit(_) => usize::MAX,
         }
     }
 
@@ -65,17 +73,21 @@ pub(crate) struct Limits {
 impl Limits {
     /// Reads the limit of a namespace. One that cannot be read refuses the change.
     pub(crate) fn of(held: &Held, namespace: &str, asked: Option<MaxSites>) -> Result<Self, StatusError> {
-        let profile = Document::new(Kind::Profile, namespace, PROFILE).ok();
-        let view = profile.map_or(Ok(None), |profile| held.get(&profile)).map_err(StatusError::internal)?;
-        let text = view.as_ref().and_then(|view| site_limit::limit(&view.resource));
-        let of_namespace = text.map(MaxSites::read).transpose().map_err(|why| {
+        let of_namespace = stored(held, namespace)?.map_err(|why| {
             StatusError::too_many_sites(format!(
                 "the limit of the namespace {namespace} cannot be read ({LIMIT} of profile/{PROFILE}): {why}. \
                  Nothing was changed. Set it again with `driftless limit`"
             ))
         })?;
-        let permit = if let Some(MaxSites::Count(count)) = asked { Some(count) } else { None };
-        Ok(Self { asked, of_namespace, permit })
+        Ok(Self::new(asked, of_namespace))
+    }
+
+    fn new(asked: Option<MaxSites>, of_namespace: Option<MaxSites>) -> Self {
+        match asked {
+            Some(MaxSites::Permit(count)) => Self { asked: None, of_namespace, permit: Some(count) },
+            Some(MaxSites::Count(count)) => Self { asked, of_namespace, permit: Some(count) },
+            Some(MaxSites::Percent(_)) | None => Self { asked, of_namespace, permit: None },
+        }
     }
 
     /// Reads the limits on a change of one document. Sites write only about themselves, and operators may mend the limit.
@@ -86,11 +98,9 @@ impl Limits {
         );
         let is_limit = document.kind() == Kind::Profile && document.name() == PROFILE;
         match concerns_sites && !document.is_site_written() {
-            true if is_limit => {
-                Self::of(held, document.namespace(), asked).or(Ok(Self { asked, ..Self::default() }))
-            }
+            true if is_limit => Ok(Self::new(asked, stored(held, document.namespace())?.unwrap_or(None))),
             true => Self::of(held, document.namespace(), asked),
-            false => Ok(Self { asked, ..Self::default() }),
+            false => Ok(Self::new(asked, None)),
         }
     }
 
@@ -119,6 +129,13 @@ impl Limits {
         }
         self.asked.map_or(Ok(()), |asked| asked.check(changed, sites, first))
     }
+}
+
+/// Returns the limit of a namespace, or why its text cannot be read.
+fn stored(held: &Held, namespace: &str) -> Result<Result<Option<MaxSites>, String>, StatusError> {
+    let profile = Document::new(Kind::Profile, namespace, PROFILE).ok();
+    let view = profile.map_or(Ok(None), |profile| held.get(&profile)).map_err(StatusError::internal)?;
+    Ok(view.as_ref().and_then(|view| site_limit::limit(&view.resource)).map(MaxSites::read).transpose())
 }
 
 fn refusal((changed, sites, first): (usize, usize, &[String]), limit: &str, advice: &str) -> StatusError {

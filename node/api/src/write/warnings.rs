@@ -88,7 +88,9 @@ fn of_profile(document: &Document, profile: &Value) -> Vec<String> {
         return vec![];
     }
     let pinned = pin(profile).map(|pin| {
-        format!("it is pinned to revision {pin}: other changes take effect when spec.revision moves, as by a rollout")
+        format!(
+            "it is pinned to revision {pin}, and sites stay there until a rollout or spec.revision moves them"
+        )
     });
     let unprotected = unprotected(&profile["spec"]);
     let unprotected = (!unprotected.is_empty()).then(|| {

@@ -103,7 +103,12 @@ async fn replace_certificates(runtime: &Runtime, addresses: &[String]) -> Result
         identity.renew_hub(&hosts, now_seconds())?;
     } else {
         let extras = exchange::renew(runtime, addresses, &mut identity).await?;
-        api = extras.api_pem.and_then(|pem| ApiCertificate::from_pem(&identity, &pem));
+        api = extras.api_pem.as_ref().and_then(|pem| ApiCertificate::from_pem(&identity, pem));
+        if api.is_none() && extras.api_pem.is_some() {
+            tracing::warn!(
+                "the hub sent an API-only certificate that does not fit this node; the node ignores it"
+            );
+        }
         time::correct(identity.issued_at());
         runtime.time().keep().await;
     }

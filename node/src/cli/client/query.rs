@@ -1,5 +1,7 @@
 //! Builds percent-encoded paths with queries.
 
+use crate::cli::failure::Failure;
+
 use std::fmt::Write as _;
 
 /// A path under construction: first its segments, then its parameters.
@@ -42,10 +44,24 @@ impl Query {
         }
     }
 
+    /// Adds a parameter if there is one.
+    pub(in crate::cli) fn with_parameter(self, parameter: Option<Parameter<'_>>) -> Self {
+        parameter.into_iter().fold(self, |query, (name, value)| query.with(name, value))
+    }
+
     /// Path and query.
     pub(in crate::cli) fn as_str(&self) -> &str {
         &self.text
     }
+}
+
+/// The name and the value of a parameter.
+pub(in crate::cli) type Parameter<'a> = (&'static str, &'a str);
+
+/// Returns a new value for the parameter `batch` if a command makes several changes. `revert --all` finds them by it.
+pub(in crate::cli) fn batch(changes: usize) -> Result<Option<String>, Failure> {
+    let random = |error| Failure::Refused(format!("the system gives no random numbers: {error}"));
+    (changes > 1).then(|| Ok(format!("{:016x}", getrandom::u64().map_err(random)?))).transpose()
 }
 
 fn encode(out: &mut String, text: &str) {

@@ -8,7 +8,7 @@ use driftless_fleet::hubs::site_limit::{PERMIT, permit};
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
+use crate::cli::client::query::{Parameter, Query};
 use crate::cli::client::resource_names::Resource;
 use crate::cli::commands::fleet::limit;
 use crate::cli::failure::Failure;
@@ -49,13 +49,16 @@ impl Planned {
     pub(in crate::cli) async fn impact(
         &self,
         session: &Session,
-        max_sites: Option<&str>,
+        max_sites: Option<Parameter<'_>>,
     ) -> Result<Value, Failure> {
         session.post(&Query::new("/v1/impact"), &self.question(session, max_sites)).await
     }
 
-    fn question(&self, session: &Session, max_sites: Option<&str>) -> Value {
-        json!({"namespace": session.namespace, "apply": self.apply, "delete": self.delete, "maxSites": max_sites})
+    fn question(&self, session: &Session, max_sites: Option<Parameter<'_>>) -> Value {
+        let mut question =
+            json!({"namespace": session.namespace, "apply": self.apply, "delete": self.delete});
+        max_sites.into_iter().for_each(|(name, value)| question[name] = json!(value));
+        question
     }
 
     /// Refuses several changes that together affect too many sites. The node itself checks a single change when it
@@ -63,14 +66,14 @@ impl Planned {
     pub(in crate::cli) async fn check(
         &self,
         session: &Session,
-        max_sites: Option<&str>,
+        max_sites: Option<Parameter<'_>>,
     ) -> Result<(), Failure> {
         if self.apply.len() + self.delete.len() <= 1 {
             return Ok(());
         }
         let all = self.apply.iter().map(|resource| &resource["metadata"]).chain(&self.delete);
         let namespaces = all.map(|named| named["namespace"].as_str().unwrap_or(&session.namespace));
-        let mut is_limited = max_sites.is_some();
+        let mut is_limited = matches!(max_sites, Some(("maxSites", _)));
         for namespace in namespaces.collect::<BTreeSet<_>>() {
             is_limited = is_limited || limit::of(session, namespace).await?.is_some();
         }

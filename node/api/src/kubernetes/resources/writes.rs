@@ -337,6 +337,7 @@ pub(crate) async fn new_write(
         wish,
         caller,
         reason: query.reason.clone(),
+        batch: query.batch()?,
         time_ms: api.now_ms(),
         manager: OWN_MANAGER.to_owned(),
         unknown_fields: UnknownFields::Invalid,

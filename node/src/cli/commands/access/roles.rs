@@ -60,7 +60,12 @@ impl Access {
                         "This hub lists no credentials of {name}. Check the name: only those that another hub issued have ended."
                     ));
                 }
-                print::out(&format!("{name} has no access any more ({known} credentials were known here)\n"))
+                let known = if known == 1 {
+                    "1 credential was".to_owned()
+                } else {
+                    format!("{known} credentials were")
+                };
+                print::out(&format!("{name} has no access any more ({known} known here)\n"))
             }
         }
     }

@@ -249,6 +249,10 @@ fn site_names(file: &str) -> Result<Vec<String>, Failure> {
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        // `driftless get sites -o name` and kubectl print the kind before each name.
+        .map(|line| {
+            ["site.driftless.dev/", "site/"].iter().find_map(|kind| line.strip_prefix(kind)).unwrap_or(line)
+        })
         .map(str::to_owned)
         .collect();
     match names.iter().find(|name| name.contains(['/', '\\']) || name.starts_with('.')) {

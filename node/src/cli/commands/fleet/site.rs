@@ -90,18 +90,19 @@ impl Site {
                     "sites": names, "namespace": session.namespace, "online": online, "reason": reason,
                 });
                 let path = Query::new("/v1/decommission");
-                if dry_run || (!yes && std::io::stdin().is_terminal()) {
+                if dry_run {
                     let mut trial = request.clone();
                     trial["dryRun"] = json!(true);
                     let answer = session.post(&path, &trial).await?;
                     let rows = answer["decommissioned"].as_array().into_iter().flatten();
-                    let sites: Vec<&str> = rows.filter_map(|row| row["site"].as_str()).collect();
-                    if dry_run {
-                        return sites
-                            .iter()
-                            .try_for_each(|site| print::out(&format!("{site} decommissioned (dry run)\n")));
-                    }
-                    confirm(&sites)?;
+                    let mut sites = rows.filter_map(|row| row["site"].as_str());
+                    return sites
+                        .try_for_each(|site| print::out(&format!("{site} decommissioned (dry run)\n")));
+                }
+                if !yes && std::io::stdin().is_terminal() {
+                    confirm(
+                        &names.iter().map(|name| format!("{}/{name}", session.namespace)).collect::<Vec<_>>(),
+                    )?;
                 }
                 let answer = session.post(&path, &request).await?;
                 for row in answer["decommissioned"].as_array().into_iter().flatten() {
@@ -118,7 +119,7 @@ impl Site {
 }
 
 /// Asks the person at the terminal.
-fn confirm(sites: &[&str]) -> Result<(), Failure> {
+fn confirm(sites: &[String]) -> Result<(), Failure> {
     crate::cli::output::note::note(&format!(
         "This drops all data and history of {} on every hub, for good. Type yes to go on:",
         sites.join(", ")

@@ -1,4 +1,4 @@
-//! `revert` undoes one event by writing a new one.
+//! `revert` undoes one event, or a whole command, by writing new events.
 
 use clap::Args;
 use serde_json::Value;
@@ -6,15 +6,16 @@ use serde_json::Value;
 use super::conflicts::lost;
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
+use crate::cli::client::query::{Query, batch};
 use crate::cli::commands::resources::diff::shown;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::three_way::LAST_APPLIED;
+use crate::cli::output::note::note;
 use crate::cli::output::short::{dotted, short};
 use crate::cli::output::text_diff::unified;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Undo one change by making a new change
+/// Undo a change, or a whole command, by making new changes
 ///
 /// The node looks at every path that still has the event's value. It restores the value that the path would have
 /// without the event. This is the earlier value, or one that another hub wrote concurrently. Paths that others have
@@ -25,12 +26,16 @@ Examples:
   driftless revert 3f9c2b7a10de --dry-run
   driftless revert 3f9c2b7a10de --reason 'wrong store'
   driftless revert 3f9c2b7a10de --force
+  driftless revert 3f9c2b7a10de --all
 
 Name an event by the start of its id, as `driftless history` and `audit` show it. To revert the creation of a resource \
 deletes it. To revert a deletion creates the resource again.")]
 pub struct Revert {
     /// The start of the event's id, at least eight hex digits
     pub event: String,
+    /// Revert the whole apply, import, label, annotate or delete that made this event
+    #[arg(long)]
+    pub all: bool,
     /// Also revert paths that others have changed since
     #[arg(long)]
     pub force: bool,
@@ -53,29 +58,77 @@ impl Revert {
         let path = path
             .with_some("force", self.force.then_some("true"))
             .with_some("maxSites", self.max_sites.as_deref());
+        let path = path.with_some("all", self.all.then_some("true"));
+        if self.all {
+            return self.run_all(session, path, &output).await;
+        }
         let answer = session.post(&path, &Value::Null).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
         }
-        left(&answer).iter().chain(&settled(&answer)).for_each(|line| crate::cli::output::note::note(line));
+        left(&answer).iter().chain(&settled(&answer)).for_each(|line| note(line));
         if answer["changed"].as_array().is_none_or(Vec::is_empty) {
-            crate::cli::output::note::note("Later changes have replaced all of it. Nothing was changed.");
+            note("Later changes have replaced all of it. Nothing was changed.");
             return Err(Failure::Told(1));
         }
+        if answer["inBatch"] == true {
+            note("This reverts one resource. Add --all for all that the same command changed.");
+        }
+        tell_sites(&answer);
+        self.tell(&answer)
+    }
+
+    async fn run_all(&self, session: &Session, path: Query, output: &Output) -> Result<(), Failure> {
+        // An older hub ignores `all`, and would revert one resource. Only its answer tells.
+        let trial = Query::new("/v1/revert").segment(&self.event).with("all", "true").with("dryRun", "All");
+        if session.post(&trial.with_some("maxSites", self.max_sites.as_deref()), &Value::Null).await?["items"]
+            .is_null()
+        {
+            return Err(Failure::Refused("this node is too old for --all. Nothing was changed.".to_owned()));
+        }
+        let answer =
+            session.post(&path.with_some("batch", batch(usize::MAX)?.as_deref()), &Value::Null).await?;
+        if !output.wants_table() {
+            return print::out_as(output, &render_objects(&[answer], true, output, false)?);
+        }
+        let items = answer["items"].as_array().map_or(&[][..], Vec::as_slice);
+        let mut reverted = 0;
+        for item in items {
+            left(item)
+                .iter()
+                .chain(&settled(item))
+                .for_each(|line| note(&format!("{}: {line}", named(item))));
+            if let Some(why) = item["refused"].as_str() {
+                note(&format!("{} stays: {why}", named(item)));
+            } else if item["changed"].as_array().is_some_and(|changed| !changed.is_empty()) {
+                reverted += 1;
+                self.tell(item)?;
+            }
+        }
+        note(&format!("{reverted} of {} changes reverted{}.", items.len(), self.intent.suffix()));
+        tell_sites(&answer);
+        if reverted > 0 && reverted == items.len() { Ok(()) } else { Err(Failure::Told(1)) }
+    }
+
+    /// Prints the revert of one resource.
+    fn tell(&self, answer: &Value) -> Result<(), Failure> {
         if self.intent.dry_run().is_some() {
             print::out(&unified("now", "reverted", &shown(&answer["before"]), &shown(&answer["after"])))?;
         }
-        if let Some(sites) = answer["sites"].as_u64() {
-            let sites = if sites == 1 { "1 site".to_owned() } else { format!("{sites} sites") };
-            crate::cli::output::note::note(&format!("This changes the configuration of {sites}."));
-        }
         print::out(&format!(
             "{} reverted {}{}{}\n",
-            named(&answer),
+            named(answer),
             short(answer["reverts"].as_str().unwrap_or_default()),
             answer["event"].as_str().map(|event| format!(" by {}", short(event))).unwrap_or_default(),
             self.intent.suffix(),
         ))
+    }
+}
+
+fn tell_sites(answer: &Value) {
+    if let Some(sites) = answer["sites"].as_u64() {
+        let sites = if sites == 1 { "1 site".to_owned() } else { format!("{sites} sites") };
+        note(&format!("This changes the configuration of {sites}."));
     }
 }
 

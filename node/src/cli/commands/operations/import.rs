@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::Session;
+use crate::cli::client::query::batch;
 use crate::cli::commands::fleet::limit;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
@@ -107,8 +108,11 @@ impl Import {
         let concurrency = self.concurrency.clamp(1, REQUESTS_MAX);
         let mut refused = 0;
         let is_limited = self.max_sites.is_some() || limit::of(session, &session.namespace).await?.is_some();
+        // A file may hold any number of resources.
+        let batch = batch(usize::MAX)?;
         for file in &self.files {
-            let sender = Sender::new(session, self.intent.reason.as_deref(), self.intent.dry_run());
+            let sender = Sender::new(session, self.intent.reason.as_deref(), self.intent.dry_run())
+                .in_batch(batch.as_deref());
             let sender = if is_limited { sender.limited(self.max_sites.as_deref()) } else { sender };
             let done = import_file(&sender, file, format, &options, concurrency).await?;
             print::out(&format!("{}{}\n", done.summary(file), self.intent.suffix()))?;

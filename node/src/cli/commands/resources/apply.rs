@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::cli::arguments::{Files, Intent, Limit};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
+use crate::cli::client::query::{Parameter, Query, batch};
 use crate::cli::client::resource_names::Resource;
 use crate::cli::commands::fleet::rollout::start::{Pace, keep_base};
 use crate::cli::commands::history::conflicts::{confirm, lost_paths};
@@ -30,7 +30,7 @@ const ATTEMPTS_MAX: usize = 5;
 ///
 /// The command reads all manifests before it sends any. It sends none if together they would change the desired
 /// configuration of more sites than --max-sites allows. For more than 100 manifests, it counts unchanged resources
-/// instead of listing them.
+/// instead of listing them. `driftless revert --all` takes the whole command back.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -76,7 +76,10 @@ impl Apply {
         if total > TOLD_MAX {
             steps.retain(|step| !step.is_done || (self.rollout && step.can_move()));
         }
+        // `rollout abort` takes a rollout back.
+        let batch = batch(steps.iter().filter(|step| !step.is_done && !self.rollout).count())?;
         let how = How {
+            batch: batch.as_deref(),
             reason: self.intent.reason.as_deref(),
             dry_run: self.intent.dry_run(),
             max_sites: self.limit.max_sites(),
@@ -194,7 +197,8 @@ impl Applied {
 pub(in crate::cli) struct How<'a> {
     pub(in crate::cli) reason: Option<&'a str>,
     pub(in crate::cli) dry_run: Option<&'a str>,
-    pub(in crate::cli) max_sites: Option<&'a str>,
+    pub(in crate::cli) max_sites: Option<Parameter<'a>>,
+    pub(in crate::cli) batch: Option<&'a str>,
 }
 
 /// Collects the changes that the manifests would make together. New sites are left out, because they run nothing yet.
@@ -240,7 +244,7 @@ async fn make(
     let wanted = three_way::with_last_applied(&manifest.value);
     let parameters = |query: Query| {
         let query = query.with_some("reason", how.reason).with_some("dryRun", how.dry_run);
-        query.with_some("maxSites", how.max_sites)
+        query.with_parameter(how.max_sites).with_some("batch", how.batch)
     };
     let mut live = match live {
         Some(live) => live,

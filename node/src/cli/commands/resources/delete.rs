@@ -4,6 +4,7 @@ use clap::Args;
 
 use crate::cli::arguments::{Files, Removal};
 use crate::cli::client::context::Session;
+use crate::cli::client::query::batch;
 use crate::cli::client::resource_names::{Named, parse_named};
 use crate::cli::failure::Failure;
 use crate::cli::manifest::live::{Target, matching};
@@ -50,8 +51,9 @@ impl Delete {
         targets.iter().for_each(|(resource, namespace, name)| planned.delete(*resource, namespace, name));
         planned.check(session, self.removal.limit.max_sites()).await?;
         let intent = &self.removal.intent;
+        let batch = batch(targets.len())?;
         let send = async |(resource, namespace, name): &Target| {
-            let path = resource.path(Some(namespace), Some(name));
+            let path = resource.path(Some(namespace), Some(name)).with_some("batch", batch.as_deref());
             session.delete(&self.removal.limit.on(intent.on(path))).await
         };
         let mut is_whole = true;

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::arguments::{Intent, Limit};
 use crate::cli::client::context::Session;
+use crate::cli::client::query::batch;
 use crate::cli::client::resource_names::{Named, parse_named};
 use crate::cli::failure::Failure;
 use crate::cli::manifest::arguments::parse_label_change;
@@ -101,10 +102,14 @@ impl Change {
             steps.push((target, change));
         }
         planned.check(session, self.limit.max_sites()).await?;
+        let batch = batch(steps.iter().filter(|(_, change)| change.is_some()).count())?;
         let send = async |((resource, namespace, name), change): &(Target, Option<Value>)| {
             let Some(change) = change else { return Ok(format!("not {done}")) };
             let path = self.limit.on(self.intent.on(resource.path(Some(namespace), Some(name))));
-            session.merge_patch(&path, change).await.map(|_| done.to_owned())
+            session
+                .merge_patch(&path.with_some("batch", batch.as_deref()), change)
+                .await
+                .map(|_| done.to_owned())
         };
         let mut is_whole = true;
         let tell = |((resource, _, name), _): &(Target, Option<Value>), outcome| match outcome {

@@ -39,6 +39,12 @@ pub(super) fn why(answer: &Value) -> String {
             }
         }
     }
+    for pinned in items(&answer["pinned"]) {
+        let [name, revision, newest] = ["name", "revision", "newest"].map(|key| text(&pinned[key]));
+        out.push_str(&format!(
+            "  The site gets profile/{name} at revision {revision}, not the newest, {newest}: a pin or a rollout holds it there\n"
+        ));
+    }
     let leaves: Vec<&Value> = items(&answer["leaves"]).collect();
     if !leaves.is_empty() {
         let shown = leaves.iter().take(LEAVES_MAX).map(|leaf| text(leaf)).collect::<Vec<_>>().join(", ");

@@ -44,6 +44,7 @@ pub(in crate::cli) struct Sender<'a> {
     dry_run: Option<&'static str>,
     is_limited: bool,
     max_sites: Option<&'a str>,
+    batch: Option<&'a str>,
     /// The existing resources, listed once for each kind and namespace.
     known: Mutex<BTreeMap<(&'static str, String), Known>>,
 }
@@ -54,12 +55,25 @@ impl<'a> Sender<'a> {
         reason: Option<&'a str>,
         dry_run: Option<&'static str>,
     ) -> Self {
-        Self { session, reason, dry_run, is_limited: false, max_sites: None, known: Mutex::default() }
+        Self {
+            session,
+            reason,
+            dry_run,
+            is_limited: false,
+            max_sites: None,
+            batch: None,
+            known: Mutex::default(),
+        }
     }
 
     /// Makes the import keep to the namespace's limit, and to the user's.
     pub(super) fn limited(self, max_sites: Option<&'a str>) -> Self {
         Self { is_limited: true, max_sites, ..self }
+    }
+
+    /// Marks the writes as parts of one command.
+    pub(super) fn in_batch(self, batch: Option<&'a str>) -> Self {
+        Self { batch, ..self }
     }
 
     pub(super) fn is_limited(&self) -> bool {
@@ -88,7 +102,7 @@ impl<'a> Sender<'a> {
                 }
             }
         }
-        planned.check(self.session, self.max_sites).await
+        planned.check(self.session, self.max_sites.map(|limit| ("maxSites", limit))).await
     }
 
     /// Sends one resource. A refusal by the node is a result, and any other error ends the import.
@@ -121,6 +135,7 @@ impl<'a> Sender<'a> {
                 .with_some("reason", self.reason)
                 .with_some("dryRun", self.dry_run)
                 .with_some("maxSites", self.max_sites)
+                .with_some("batch", self.batch)
         };
         let known = self.known(resource, namespace).await?;
         let Some(live) = known.get(name) else {

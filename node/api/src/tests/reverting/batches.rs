@@ -1,0 +1,58 @@
+//! Tests of `revert` with `all`, which takes back the writes of one command.
+
+use super::*;
+
+const PROFILES: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles";
+const BATCH: &str = "00112233aabbccdd";
+
+async fn set(rig: &Rig, query: &str, values: Value) -> String {
+    patch(rig, &format!("x&{query}"), json!({"spec": {"values": values}})).await
+}
+
+async fn create(rig: &Rig, name: &str, query: &str) -> Answer {
+    let mut profile = store_base();
+    profile["metadata"]["name"] = json!(name);
+    rig.post(&format!("{PROFILES}?{query}"), &profile).await
+}
+
+#[tokio::test]
+async fn several_writes_of_one_resource_go_together() {
+    let rig = Rig::hub();
+    let batch = format!("batch={BATCH}");
+    create(&rig, "store-base", &batch).await;
+    set(&rig, &batch, json!({"a": 1})).await;
+    let event = set(&rig, &batch, json!({"a": 2})).await;
+    let done = revert(&rig, &event, "all=true").await.json();
+    assert_eq!(done["items"].as_array().unwrap().len(), 3, "{done}");
+    assert_eq!(rig.get(BASE).await.status, StatusCode::NOT_FOUND, "{done}");
+}
+
+#[tokio::test]
+async fn writes_of_other_commands_stay() {
+    let rig = Rig::hub();
+    let batch = format!("batch={BATCH}");
+    create(&rig, "store-base", "").await;
+    create(&rig, "other", "batch=ffffffffffffffff").await;
+    create(&rig, "gone", &batch).await;
+    let event = set(&rig, &batch, json!({"a": 1, "b": 1})).await;
+    set(&rig, "", json!({"b": 2})).await;
+    rig.say(Method::DELETE, &format!("{PROFILES}/gone"), "application/json", &json!({})).await;
+    let done = revert(&rig, &event, "all=true").await.json();
+    assert_eq!((&values(&rig).await["a"], &values(&rig).await["b"]), (&Value::Null, &json!(2)));
+    assert_eq!(done["items"][0]["left"][0]["path"], "/spec/values/b", "{done}");
+    assert!(done["items"][1]["refused"].as_str().unwrap().contains("was deleted"), "{done}");
+    assert_eq!(rig.get(&format!("{PROFILES}/other")).await.status, StatusCode::OK);
+}
+
+#[tokio::test]
+async fn a_write_without_a_batch_stands_alone() {
+    let rig = Rig::hub();
+    create(&rig, "store-base", "").await;
+    set(&rig, "", json!({"a": 1})).await;
+    let event = set(&rig, "", json!({"b": 1})).await;
+    revert(&rig, &event, "all=true").await;
+    assert_eq!((&values(&rig).await["a"], &values(&rig).await["b"]), (&json!(1), &Value::Null));
+    for wrong in ["batch=1", "batch=%2B0112233aabbccdd", "permitSites=25%25"] {
+        assert_eq!(create(&rig, "other", wrong).await.status, StatusCode::BAD_REQUEST, "{wrong}");
+    }
+}
