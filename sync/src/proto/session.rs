@@ -254,10 +254,11 @@ impl Session {
     }
 
     /// Follows the end of a site: what the peer held of its scope before counts no more.
+    ///
+    /// A planned fetch stays, since the peer may have announced events of the next era.
     pub(crate) fn forget_past(&mut self, scope: &Scope, replica: &Replica) {
         self.scopes.forget_past(scope, replica);
         self.queue.forget_past(scope);
-        self.gossip.settle(scope);
     }
 
     /// Says what to do with a frame about a scope that the two do not share. This node ignores it if it has left the
