@@ -272,6 +272,12 @@ const APP: &[Field] = &[
     field("description", Text, "One sentence for people."),
     field("waitForContent", Boolean, "true: a site takes a release up only when it holds all its content."),
     field(
+        "signedBy",
+        Map(&Checked(check_public_key)),
+        "Public keys in PEM, by name. A site takes a release up only if one of them signed each of its images.",
+    ),
+    field("releaseFrom", Fields(RELEASE_FROM), "Lets hubs make a release of each new tag of an image."),
+    field(
         "namespace",
         Checked(check_dns_label),
         "Its namespace in a site's cluster; `default` unless given.",
@@ -281,6 +287,15 @@ const APP: &[Field] = &[
         "valuesPath",
         Checked(check_values_path),
         "The part of a site's values that its chart gets, or `.` for all; the app's name unless given.",
+    ),
+];
+
+const RELEASE_FROM: &[Field] = &[
+    required("image", Checked(check_image_name), "The image as pods name it, without a tag."),
+    field(
+        "tags",
+        Checked(check_not_blank),
+        "Patterns of tags with commas between them, as in 1.*; all unless given.",
     ),
 ];
 
@@ -420,6 +435,25 @@ fn check_variable_name(name: &str) -> Result<(), String> {
 
 fn check_values_path(text: &str) -> Result<(), String> {
     if text == "." { Ok(()) } else { Path::parse(text).map(drop).map_err(|error| error.to_string()) }
+}
+
+fn check_public_key(text: &str) -> Result<(), String> {
+    let inner = text.trim().strip_prefix("-----BEGIN PUBLIC KEY-----");
+    match inner.and_then(|rest| rest.strip_suffix("-----END PUBLIC KEY-----")) {
+        Some(inner) if !inner.trim().is_empty() && !inner.contains('-') => Ok(()),
+        // The text may be a private key, so the message does not show it.
+        _ => Err("must be one public key in PEM, as in the file cosign.pub".into()),
+    }
+}
+
+fn check_image_name(text: &str) -> Result<(), String> {
+    let last = text.rsplit('/').next().unwrap_or_default();
+    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
+    if !last.is_empty() && last.bytes().all(is_plain) && !text.contains("//") {
+        Ok(())
+    } else {
+        Err(format!("{text:?} is no image without a tag, such as docker.io/library/nginx"))
+    }
 }
 
 fn check_platform(text: &str) -> Result<(), String> {

@@ -343,6 +343,7 @@ struct Shared {
     listings: fleet::listing::Listings,
     activity: propagation::progress::activity::LastCount,
     sessions: http::session::Sessions,
+    registry: operations::registry::Registry,
     rollout_waits: fleet::rollouts::Waits,
     recent: Mutex<propagation::progress::Recent>,
     counters: http::metrics::Counters,
@@ -366,6 +367,7 @@ impl Api {
             listings: Default::default(),
             activity: Default::default(),
             sessions: Default::default(),
+            registry: Default::default(),
             rollout_waits: fleet::rollouts::Waits::default(),
             recent: Mutex::default(),
             counters: http::metrics::Counters::default(),
@@ -379,6 +381,7 @@ impl Api {
             .fallback(http::request::no_such_path)
             .method_not_allowed_fallback(http::request::method_not_allowed)
             .layer(axum::middleware::from_fn_with_state(self.clone(), http::gate::gate))
+            .merge(operations::registry::routes())
             .with_state(self)
     }
 

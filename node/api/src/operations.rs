@@ -4,6 +4,7 @@ pub(crate) mod bundle;
 pub(crate) mod content;
 pub(crate) mod digest;
 pub(crate) mod people;
+pub(crate) mod registry;
 pub(crate) mod tokens;
 pub(crate) mod verify;
 

@@ -11,8 +11,9 @@
 
 mod incoming;
 mod room;
+mod upload;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ use crate::{BlobId, Digest};
 
 pub use incoming::Incoming;
 pub use room::{Claim, Disk, Limits, UNNAMED_STAY_MS, Usage};
+pub use upload::Upload;
 
 const PART: &str = "part";
 const PUSH: &str = "push";
@@ -63,6 +65,8 @@ struct Index {
     files: BTreeMap<(BlobId, Form), Entry>,
     /// The blobs that releases name. The store removes nothing before it knows them.
     claims: Option<BTreeMap<BlobId, Claim>>,
+    /// The blobs that manifests of repositories name, with the number of these manifests. They never give way.
+    of_registry: BTreeMap<BlobId, u32>,
     /// Bytes of `files`.
     used_bytes: u64,
     /// Bytes of incoming blobs once they are whole, and how many of them are not written yet.
@@ -133,6 +137,36 @@ impl Blobs {
     /// Returns whether a release names a blob.
     pub fn is_named(&self, id: &BlobId) -> bool {
         self.index().claims.as_ref().is_some_and(|claims| claims.contains_key(id))
+    }
+
+    /// Returns whether a manifest of a repository names a blob.
+    pub fn is_held_for_registry(&self, id: &BlobId) -> bool {
+        self.index().of_registry.contains_key(id)
+    }
+
+    /// Returns the blobs that repositories name and the store lacks.
+    pub fn missing_for_registry(&self) -> Vec<BlobId> {
+        let index = self.index();
+        index.of_registry.keys().filter(|id| index.whole(id).is_none()).cloned().collect()
+    }
+
+    /// Notes that one more manifest of a repository names a blob.
+    pub(crate) fn hold(&self, id: BlobId) {
+        let mut index = self.index();
+        if index.whole(&id).is_none() {
+            self.changed.send_replace(());
+        }
+        *index.of_registry.entry(id).or_default() += 1;
+    }
+
+    /// Takes one [`Blobs::hold`] back.
+    pub(crate) fn release(&self, id: BlobId) {
+        if let btree_map::Entry::Occupied(mut held) = self.index().of_registry.entry(id) {
+            *held.get_mut() -= 1;
+            if *held.get() == 0 {
+                held.remove();
+            }
+        }
     }
 
     /// Returns the namespaces of which the store has files.
@@ -222,7 +256,7 @@ impl Blobs {
         Ok(true)
     }
 
-    /// Returns a watch that wakes when the store takes a push or drops a damaged blob.
+    /// Returns a watch that wakes when the store takes a push, drops a damaged blob, or lacks one of a repository.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Digest;
 
-pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError};
+pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError, is_repository, is_tag};
 
 /// Media type of an OCI index.
 pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
@@ -76,8 +76,13 @@ impl Descriptor {
 
     /// Returns whether only its publisher may distribute the blob, as with old base layers of Windows.
     fn is_foreign(&self) -> bool {
-        self.media_type.contains(".foreign.") || self.media_type.contains(".nondistributable.")
+        is_foreign(&self.media_type)
     }
+}
+
+/// Returns whether only the publisher may distribute blobs of this media type.
+pub(crate) fn is_foreign(media_type: &str) -> bool {
+    media_type.contains(".foreign.") || media_type.contains(".nondistributable.")
 }
 
 impl Manifest {

@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::blobs::{BlobError, Blobs, Claim};
 use crate::oci::{Descriptor, Platforms};
 use crate::release::{Release, Version};
+use crate::signatures::{Keys, Verdict};
 use crate::{BlobId, Digest};
 use coverage::Manifests;
 use memory::Memory;
@@ -32,6 +33,8 @@ pub struct Wishes {
     pub next: BTreeSet<Version>,
     /// The platforms of an edge's machines. A hub takes all.
     pub platforms: Platforms,
+    /// The keys of each app of an edge that asks for signatures.
+    pub keys: BTreeMap<String, Arc<Keys>>,
 }
 
 /// The reason why a node holds a release, most urgent first. All but the last pin it.
@@ -62,6 +65,19 @@ pub struct Holding {
     pub blobs: Vec<Covered>,
     /// Why it does not grow.
     pub obstacle: Option<Obstacle>,
+    /// What the node knows of its signatures.
+    pub trust: Trust,
+}
+
+/// The state of a release's signatures at a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trust {
+    /// Its app has no keys, or the site runs it or ran it last. So a new key takes no image from running pods.
+    Unasked,
+    /// The signatures are missing, wrong or still on their way. The node serves none of its images.
+    Lacking,
+    /// One of these keys has signed each image.
+    SignedBy(Arc<Keys>),
 }
 
 /// A blob of a release.
@@ -112,7 +128,13 @@ impl Planner {
             let (descriptors, invalid) =
                 manifests.cover(&release, &wishes.platforms, (&self.manifests, &self.blobs), now_ms)?;
             let blobs = descriptors.into_iter().map(Covered::missing).collect();
-            holdings.push(Holding { release, need, blobs, obstacle: invalid.map(Obstacle::Invalid) });
+            let obstacle = invalid.map(Obstacle::Invalid);
+            let mut holding = Holding { release, need, blobs, obstacle, trust: Trust::Unasked };
+            let keys = wishes.keys.get(&holding.release.version.app);
+            if let Some(keys) = keys.filter(|_| !matches!(need, Need::Runs | Need::Before)) {
+                holding.check_signatures(keys, &self.blobs, now_ms)?;
+            }
+            holdings.push(holding);
         }
         self.manifests = manifests;
         holdings.sort_by_key(|holding| (holding.need, std::cmp::Reverse(holding.release.created_ms)));
@@ -198,6 +220,16 @@ impl Holding {
             Some(Obstacle::NoRoom(why)) => ("NoRoom", why),
             Some(Obstacle::Invalid(why)) => ("Invalid", why),
         }
+    }
+
+    fn check_signatures(&mut self, keys: &Arc<Keys>, blobs: &Blobs, now_ms: u64) -> Result<(), BlobError> {
+        self.trust = Trust::Lacking;
+        match keys.check(&self.release, blobs, now_ms)? {
+            Verdict::Signed => self.trust = Trust::SignedBy(Arc::clone(keys)),
+            Verdict::Open => {}
+            Verdict::Refused(why) => self.obstacle = Some(Obstacle::Invalid(why)),
+        }
+        Ok(())
     }
 
     /// Notes what the store has. A release that the site is about to take up counts only with hashed blobs.

@@ -200,7 +200,7 @@ async fn fetch(source: &mut Source<DuplexStream>, into: &Content, id: &BlobId) -
 fn open(dir: &Path, limit: u64) -> Arc<Content> {
     let limits = Limits { bytes_max: Some(limit), ..Limits::default() };
     let disk = || Ok(Disk { free_bytes: 1 << 40, total_bytes: 1 << 40 });
-    Arc::new(Content::new(Blobs::open_on(dir, limits, disk).unwrap()))
+    Arc::new(Content::open(Blobs::open_on(dir, limits, disk).unwrap()).unwrap())
 }
 
 /// Opens a store that holds these blobs, and has releases that name them.

@@ -10,7 +10,8 @@
 //!         | 2   the sender serves too many peers
 //! ```
 //! Kind 0 reads a piece; without a length it only learns the size. Kind 1 says that the blob arrived with another
-//! digest, so the sender hashes its copy before it answers.
+//! digest, so the sender hashes its copy before it answers. Kind 2 begins another kind of stream: see
+//! [`crate::registry::copying`].
 
 mod fetch;
 mod serve;
@@ -81,11 +82,11 @@ impl Request {
     }
 }
 
-fn violation(what: &str) -> io::Error {
+pub(crate) fn violation(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the peer sent an invalid {what}"))
 }
 
 /// Waits for a step on the stream, for a limited time.
-async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(PATIENCE, step).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

@@ -288,6 +288,7 @@ pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Dae
     // The active configuration is there before the node reports that it is ready, even without network.
     applier.restore(&runtime).await.map_err(|stopping| DaemonError::Stopped(stopping.to_string()))?;
     daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), options.hubs.clone()));
+    daemon.tasks.spawn(renewal::follow_addresses(runtime.clone(), options.hubs.clone()));
     daemon.tasks.spawn(links::keep_edge_links(runtime.clone(), options.hubs, options.peers));
     daemon.applier = Some(ending);
     daemon.tasks.spawn(edge::run(runtime, applier, inventory));
@@ -511,6 +512,7 @@ impl Start {
         tasks.spawn(maintenance::content::keep(runtime.clone(), planner, wanted.subscribe(), scrub_within));
         if matches!(runtime.identity().role, Role::Hub { .. }) {
             tasks.spawn(maintenance::content::catalog::follow(runtime.clone(), served.clone(), wanted));
+            tasks.spawn(maintenance::content::releasing::follow(runtime.clone()));
             tasks.spawn(override_expiry::watch(runtime.clone()));
             tasks.spawn(served.coordinate_rollouts(runtime.identity().principal().to_string()));
             tasks.spawn(deletion::watch(runtime.clone()));

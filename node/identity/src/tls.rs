@@ -130,7 +130,7 @@ pub fn https_server_config(node: &NodeIdentity) -> Result<ServerConfig, TlsError
     https_server_config_with(node, None, &TlsClock::default())
 }
 
-/// Does the same with a node's own clock. Clients that ask for the name of `api` get that certificate.
+/// Does the same with a node's own clock. Clients that ask for a name of `api` get that certificate.
 pub fn https_server_config_with(
     node: &NodeIdentity,
     api: Option<&ApiCertificate>,
@@ -287,8 +287,8 @@ impl ServerCertVerifier for NodeVerifier {
 #[derive(Debug)]
 struct ApiCertificates {
     node: Arc<CertifiedKey>,
-    /// An edge's API-only certificate, with its name.
-    named: Option<(String, Arc<CertifiedKey>)>,
+    /// An edge's API-only certificate.
+    named: Option<(ApiCertificate, Arc<CertifiedKey>)>,
     browser: Arc<CertifiedKey>,
 }
 
@@ -298,7 +298,7 @@ impl ApiCertificates {
         let certified = |chain: &[_]| {
             CertifiedKey::from_der(chain.to_vec(), node.key.to_pkcs8_der(), &provider).map(Arc::new)
         };
-        let named = api.map(|api| certified(&api.chain).map(|key| (api.name.clone(), key))).transpose()?;
+        let named = api.map(|api| certified(&api.chain).map(|key| (api.clone(), key))).transpose()?;
         let p256 = rcgen::KeyPair::generate()?;
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()])?;
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -315,7 +315,8 @@ impl ResolvesServerCert for ApiCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(match &self.named {
             _ if !hello.signature_schemes().contains(&SignatureScheme::ED25519) => &self.browser,
-            Some((name, named)) if hello.server_name() == Some(name) => named,
+            // A client that dials an IP address names no server.
+            Some((api, named)) if api.names(hello.server_name().unwrap_or("127.0.0.1")) => named,
             _ => &self.node,
         }))
     }

@@ -5,7 +5,6 @@ pub use crate::cli::arguments::{Files, Global, Intent, Limit, Removal};
 use clap::{Parser, Subcommand};
 
 use super::commands::access::{auth, authority, kubeconfig, rekey, revoke, roles, token};
-use super::commands::catalog;
 use super::commands::daemon::{cluster, edge, hub};
 use super::commands::fleet::{
     compare, drift, limit, overrides, render, resolve, rollout, site, status, trace, ui, verify, wait, why,
@@ -15,6 +14,7 @@ use super::commands::operations::{
     bundle, compact, completion, fsck, import, migrate_store, peers, snapshot, version,
 };
 use super::commands::resources::{apply, create, delete, describe, diff, edit, explain, get, label, patch};
+use super::commands::{catalog, registry};
 use super::demo;
 
 /// State for fleets of hubs and edges: each node serves reads and writes, also while it is cut off
@@ -81,6 +81,8 @@ pub enum Command {
     Drift(drift::Drift),
     #[command(subcommand)]
     Catalog(catalog::Catalog),
+    #[command(subcommand)]
+    Registry(registry::Registry),
     Ui(ui::Ui),
     Status(status::Status),
     Peers(peers::Peers),

@@ -153,6 +153,16 @@ impl<'a> Ask<'a> {
         Self { method, body, ..Self::get(path) }
     }
 
+    /// Makes a request that puts bytes as they are.
+    pub(super) fn put(path: &'a str, media_type: &'static str, bytes: Vec<u8>) -> Self {
+        Self { method: Method::PUT, body: Some((media_type, bytes.into())), ..Self::get(path) }
+    }
+
+    /// Makes a request that reads only headers.
+    pub(super) fn head(path: &'a str) -> Self {
+        Self { method: Method::HEAD, ..Self::get(path) }
+    }
+
     /// Makes a request that deletes.
     pub fn delete(path: &'a str) -> Self {
         Self { method: Method::DELETE, ..Self::get(path) }
@@ -169,7 +179,7 @@ impl<'a> Ask<'a> {
     }
 
     fn doubt(&self) -> &'static str {
-        if self.method == Method::GET { "" } else { WRITE_DOUBT }
+        if self.method.is_safe() { "" } else { WRITE_DOUBT }
     }
 }
 
@@ -317,7 +327,7 @@ impl Client {
                 Ok(response) => return Ok((response, sender)),
                 Err(error) => {
                     let unsent = error.message().is_some();
-                    let may_repeat = unsent || ask.method == Method::GET;
+                    let may_repeat = unsent || ask.method.is_safe();
                     if is_kept && may_repeat {
                         continue;
                     }

@@ -6,6 +6,7 @@ pub(super) mod daemon;
 pub(super) mod fleet;
 pub(super) mod history;
 pub(super) mod operations;
+pub(super) mod registry;
 pub(super) mod resources;
 
 use std::path::PathBuf;
@@ -81,6 +82,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Rollout(command) => done(command.run(&session()?).await),
         Command::Drift(command) => done(command.run(&session()?).await),
         Command::Catalog(command) => done(command.run(&session()?).await),
+        Command::Registry(command) => done(command.run(&global).await),
         Command::Ui(command) => done(command.run(&session()?).await),
         Command::Status(command) => done(command.run(&session()?).await),
         Command::Peers(command) => done(command.run(&session()?).await),

@@ -131,7 +131,11 @@ fn holder_of_token(api: &Api, request: &Request) -> Result<Holder, StatusError> 
     let has_certificate = request.extensions().get().is_some_and(|Presented(chain)| !chain.is_empty());
     let refusal = if has_certificate { StatusError::refused_certificate } else { StatusError::unauthorized };
     let token = bearer(request.headers()).ok_or_else(refusal)?;
-    let newcomer = request.extensions().get::<Newcomer>();
+    holder_of(api, token, request.extensions().get())
+}
+
+/// Returns the holder of an access token, or of the token of a page's session.
+pub(crate) fn holder_of(api: &Api, token: &str, newcomer: Option<&Newcomer>) -> Result<Holder, StatusError> {
     if token.starts_with(session::PREFIX) {
         let holder = session::holder(api, token).ok_or_else(StatusError::session_ended)?;
         newcomer.inspect(|newcomer| newcomer.is_known());

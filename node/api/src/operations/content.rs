@@ -32,7 +32,7 @@ use crate::{Api, Caller};
 /// Bytes that the node reads from a blob at a time.
 const READ_BYTES: u64 = 256 << 10;
 /// Longest wait for the next bytes of a push.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for the first plan of a run.
 const FIRST_PLAN: Duration = Duration::from_secs(10);
 
@@ -248,7 +248,7 @@ fn content(api: &Api) -> Result<&Content, StatusError> {
 }
 
 /// Waits until a node that has just started knows what its releases name.
-async fn planned(api: &Api) -> Result<&Content, StatusError> {
+pub(crate) async fn planned(api: &Api) -> Result<&Content, StatusError> {
     let content = content(api)?;
     let mut holdings = content.holdings.subscribe();
     match tokio::time::timeout(FIRST_PLAN, holdings.wait_for(Option::is_some)).await {
@@ -257,12 +257,12 @@ async fn planned(api: &Api) -> Result<&Content, StatusError> {
     }
 }
 
-fn holdings(api: &Api) -> Arc<Vec<Holding>> {
+pub(crate) fn holdings(api: &Api) -> Arc<Vec<Holding>> {
     api.backend().content().and_then(|content| content.holdings.borrow().clone()).unwrap_or_default()
 }
 
 /// Returns the store for a caller who may push.
-fn pushing(api: &Api, caller: &Caller, namespace: &str) -> Result<Arc<Blobs>, StatusError> {
+pub(crate) fn pushing(api: &Api, caller: &Caller, namespace: &str) -> Result<Arc<Blobs>, StatusError> {
     let named = Named { plural: "namespaces", kind: "Namespace", name: namespace };
     caller
         .may_at_home(api.local(), Right::Write, Some(namespace))

@@ -5,6 +5,7 @@ use driftless_core::schema::names::check_label_key;
 use driftless_core::schema::validate_metadata;
 use driftless_fleet::desired::goal::{ADOPT, DELETE_CLAIMS, RECREATE, check_permit};
 use driftless_fleet::drift::{MODES, Rules};
+use driftless_fleet::hubs::site_addresses::{self, ADDRESSES};
 use driftless_fleet::hubs::site_limit::{LIMIT, PERMIT};
 use driftless_fleet::window::{FETCH_WINDOW, TIME_ZONE, WINDOW, Windows, setting};
 use serde_json::{Map, Value};
@@ -54,7 +55,7 @@ pub(super) fn check(document: &Document, live: Option<&Value>, resource: &Value)
 
 /// Checks changed labels and annotations that nodes act on.
 fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = Cause> {
-    [WINDOW, FETCH_WINDOW, TIME_ZONE, MODES, ADOPT, RECREATE, DELETE_CLAIMS, LIMIT, PERMIT]
+    [WINDOW, FETCH_WINDOW, TIME_ZONE, MODES, ADOPT, RECREATE, DELETE_CLAIMS, LIMIT, PERMIT, ADDRESSES]
         .into_iter()
         .filter_map(move |key| {
             let text = setting(resource, key)
@@ -65,6 +66,7 @@ fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = C
                 MODES => Rules::parse(text).err(),
                 LIMIT => MaxSites::read(text).err(),
                 PERMIT => text.parse::<usize>().err().map(|_| format!("{text:?} is no number of sites")),
+                ADDRESSES => site_addresses::parse(resource).err(),
                 _ => check_permit(text).err(),
             };
             Some(cause("metadata", format!("{key}: {}", why?)))

@@ -65,7 +65,7 @@ impl Blobs {
         Ok(Incoming { blobs, id: id.clone(), path, file, size, written: 0, is_push: true, begun_ms: now_ms })
     }
 
-    fn create(&self, path: &std::path::Path) -> Result<File, BlobError> {
+    pub(super) fn create(&self, path: &std::path::Path) -> Result<File, BlobError> {
         [&*self.dir].into_iter().chain(path.parent()).try_for_each(create_dir)?;
         Ok(File::options().create(true).append(true).open(path)?)
     }

@@ -61,8 +61,10 @@ impl Blobs {
     pub fn keep(&self, claims: BTreeMap<BlobId, Claim>, now_ms: u64) -> io::Result<()> {
         let mut index = self.index();
         let mut over = vec![];
-        for (file, entry) in &mut index.files {
-            entry.unnamed_ms = entry.unnamed_ms.or(Some(now_ms)).filter(|_| !claims.contains_key(&file.0));
+        let Index { files, of_registry, .. } = &mut *index;
+        for (file, entry) in files {
+            let is_named = claims.contains_key(&file.0) || of_registry.contains_key(&file.0);
+            entry.unnamed_ms = entry.unnamed_ms.or(Some(now_ms)).filter(|_| !is_named);
             if entry.unnamed_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= UNNAMED_STAY_MS) {
                 over.push(file.clone());
             }
@@ -141,7 +143,8 @@ impl Blobs {
 
 impl Index {
     fn claim(&self, id: &BlobId) -> Option<Claim> {
-        self.claims.as_ref().map_or(Some(Claim::Pinned), |claims| claims.get(id).copied())
+        let claims = self.claims.as_ref().filter(|_| !self.of_registry.contains_key(id));
+        claims.map_or(Some(Claim::Pinned), |claims| claims.get(id).copied())
     }
 
     /// Returns the files with the weakest claims below `claim` that free `lack` bytes, and their bytes.

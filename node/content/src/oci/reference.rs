@@ -54,7 +54,7 @@ impl FromStr for Reference {
         {
             return Err(wrong("its registry is no host"));
         }
-        if name.len() > NAME_BYTES_MAX || !path.split('/').all(is_component) {
+        if name.len() > NAME_BYTES_MAX || !is_repository(path) {
             return Err(wrong(
                 "a repository has lower-case letters and digits, with . _ - or / between them",
             ));
@@ -76,6 +76,11 @@ impl fmt::Display for Reference {
     }
 }
 
+/// Returns whether a text may name a repository.
+pub fn is_repository(text: &str) -> bool {
+    text.len() <= NAME_BYTES_MAX && text.split('/').all(is_component)
+}
+
 fn is_component(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let is_separator =
@@ -83,7 +88,8 @@ fn is_component(text: &str) -> bool {
     text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(is_separator)
 }
 
-fn is_tag(text: &str) -> bool {
+/// Returns whether a text may be a tag.
+pub fn is_tag(text: &str) -> bool {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.len() <= TAG_BYTES_MAX
         && text.starts_with(is_word)

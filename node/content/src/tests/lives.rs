@@ -311,7 +311,7 @@ fn start(dir: &Path, limit: u64, foreign: &Arc<AtomicU64>) -> (Arc<Content>, Pla
         Ok(Disk { free_bytes, total_bytes: DISK_BYTES })
     };
     let limits = Limits { bytes_max: Some(limit), ..Limits::default() };
-    let content = Arc::new(Content::new(Blobs::open_on(dir, limits, disk).unwrap()));
+    let content = Arc::new(Content::open(Blobs::open_on(dir, limits, disk).unwrap()).unwrap());
     let planner = Planner::open(Arc::clone(&content.blobs)).unwrap();
     (content, planner)
 }

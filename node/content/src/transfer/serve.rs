@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{BUSY, DISK_BYTES, HELD, MISSING, Request, in_time, violation};
 use crate::blobs::{BlobError, Blobs};
-use crate::{BlobId, Content, on_disk};
+use crate::{BlobId, Content};
 
 /// Least time between two hashes of a blob that peers ask for, in milliseconds.
 const DOUBT_AGAIN_MS: u64 = 60_000;
@@ -25,6 +25,10 @@ const BURST: Duration = Duration::from_millis(100);
 pub trait Client: Sync {
     /// Returns whether the peer may hold the releases of a namespace.
     fn may_hold(&self, namespace: &str) -> bool;
+    /// Returns whether the peer is a hub, which also gets the blobs of repositories.
+    fn is_hub(&self) -> bool {
+        false
+    }
     /// Returns the most bytes a second for this peer, events included.
     fn rate_limit(&self) -> Option<u64>;
     /// Returns the bytes that its connection has sent so far.
@@ -43,7 +47,7 @@ struct Open {
     offset: u64,
 }
 
-/// Answers the requests of a stream until it ends. A peer gets only blobs that a release of its namespace names.
+/// Answers the requests of a stream until it ends. A site gets only blobs that a release of its namespace names.
 pub async fn serve(
     content: &Content,
     client: &impl Client,
@@ -53,7 +57,9 @@ pub async fn serve(
     let mut open: Option<Open> = None;
     let mut pace = Pace { due: Instant::now(), charged_bytes: client.sent_bytes() };
     while let Some(request) = in_time(Request::read(&mut stream)).await? {
-        if !client.may_hold(request.id.namespace()) || !content.blobs.is_named(&request.id) {
+        let is_offered = content.blobs.is_named(&request.id)
+            || (client.is_hub() && content.blobs.is_held_for_registry(&request.id));
+        if !client.may_hold(request.id.namespace()) || !is_offered {
             in_time(stream.write_u8(MISSING)).await?;
             continue;
         }
@@ -61,8 +67,7 @@ pub async fn serve(
             Some(last) if last.has(&request) => Ok(last),
             last => {
                 let (blobs, request, now_ms) = (Arc::clone(&content.blobs), request.clone(), client.now_ms());
-                let _turn = content.reads.acquire().await;
-                on_disk(move || read(&blobs, &request, last, now_ms)).await
+                content.read(move || read(&blobs, &request, last, now_ms)).await
             }
         };
         match read {

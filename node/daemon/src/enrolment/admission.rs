@@ -3,12 +3,15 @@
 //! The rules are in [`driftless_identity`]. This module reads the facts for them from the replica. The hub makes each
 //! grant durable before it answers.
 
+use std::collections::BTreeSet;
+
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Write, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::site_addresses;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_identity::{
     ApiCertificate, Enrolment, GrantExtras, JoinAsk, JoinExporter, JoinFacts, JoinGrant, JoinRefused,
@@ -93,25 +96,39 @@ impl Runtime {
         exporter: JoinExporter,
     ) -> Result<(RenewalGrant, GrantExtras), JoinRefused> {
         let key = request.node_key;
-        let known = self.owner.read_async(move |node| enrolled_as(&node.replica, &key)).await;
-        let known = known.map_err(|stopped| JoinRefused::Issue { detail: stopped.to_string() })?;
-        let addresses = self.hub_addresses().await;
         let hub = self.identity();
+        let known = self.owner.read_async(move |node| {
+            let known = enrolled_as(&node.replica, &key);
+            let of_site = addresses_of(&node.replica, known.as_ref());
+            (known, of_site)
+        });
+        let (known, of_site) =
+            known.await.map_err(|stopped| JoinRefused::Issue { detail: stopped.to_string() })?;
+        let addresses = self.hub_addresses().await;
         let grant = grant_renewal(&hub, &request, &exporter, known.as_ref(), &addresses, now_seconds())?;
-        Ok((grant, extras_for(&hub, known.as_ref(), key)?))
+        Ok((grant, extras_for(&hub, known.as_ref(), (key, of_site?))?))
     }
 }
 
 fn extras_for(
     hub: &NodeIdentity,
     target: Option<&JoinTarget>,
-    key: Author,
+    (key, mut addresses): (Author, BTreeSet<String>),
 ) -> Result<GrantExtras, JoinRefused> {
     let mut extras = GrantExtras::default();
     if let Some(JoinTarget::Member { namespace, site, node }) = target {
-        extras.api_pem = Some(ApiCertificate::issue(hub, (namespace, site, node), key, now_seconds())?);
+        addresses.retain(|address| !hub.hosts.contains(address));
+        extras.api_pem =
+            Some(ApiCertificate::issue(hub, (namespace, site, node), key, &addresses, now_seconds())?);
     }
     Ok(extras)
+}
+
+/// Returns the addresses of a node's site.
+fn addresses_of(replica: &Held, target: Option<&JoinTarget>) -> Result<BTreeSet<String>, JoinRefused> {
+    let Some(JoinTarget::Member { namespace, site, .. }) = target else { return Ok(BTreeSet::new()) };
+    site_addresses::certified(replica, namespace, site)
+        .map_err(|error| JoinRefused::Issue { detail: error.to_string() })
 }
 
 fn admit(
@@ -156,7 +173,7 @@ fn admit(
             .map_err(|error| failed(&error))?;
     }
     let (grant, enrolment) = granted?;
-    let mut extras = extras_for(hub, Some(&target), key)?;
+    let mut extras = extras_for(hub, Some(&target), (key, addresses_of(replica, Some(&target))?))?;
     enrol(replica, hub, &enrolment).map_err(|error| failed(&error))?;
     if let Some(existing) = existing {
         existing.label(replica, &hub.principal().to_string()).map_err(|error| failed(&error))?;

@@ -2,17 +2,19 @@
 //!
 //! New connections use the renewed certificates. Open connections go on.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use driftless_fleet::clock::now_seconds;
+use driftless_fleet::hubs::site_addresses;
 use driftless_identity::{
     ApiCertificate, IdentityError, NodeIdentity, PeerIdentity, https_server_config_with,
     write_admin_kubeconfig,
 };
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{exchange, time};
 use crate::Runtime;
@@ -23,6 +25,9 @@ use crate::options::api_url;
 const LOOK: Duration = Duration::from_secs(60);
 /// Pause after an attempt. An edge that finds a hub again ends it early.
 const AGAIN: Duration = Duration::from_secs(3_600);
+
+/// Shortest time between two looks at the addresses of the site.
+const ADDRESSES_LOOK: Duration = Duration::from_secs(2);
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -59,6 +64,40 @@ pub(crate) async fn keep_certificates(runtime: Runtime, given: Vec<String>) {
         // The next attempt follows either way.
         let _ = timeout(AGAIN, found_hub).await;
     }
+}
+
+/// Renews an edge's certificates whenever the addresses of its site differ from those that they name.
+pub(crate) async fn follow_addresses(runtime: Runtime, given: Vec<String>) {
+    let Some(site) = runtime.local().site.clone() else { return };
+    let mut positions = runtime.positions();
+    let mut named = named_addresses(&runtime);
+    let mut tried: Option<(BTreeSet<String>, Instant)> = None;
+    loop {
+        positions.mark_unchanged();
+        let (namespace, name) = site.clone();
+        let wanted =
+            runtime.owner.read_async(move |node| site_addresses::certified(&node.replica, &namespace, &name));
+        // The owner reports a failing store.
+        let Ok(Ok(wanted)) = wanted.await else { return };
+        let is_due = tried.as_ref().is_none_or(|(last, again)| *last != wanted || Instant::now() >= *again);
+        if wanted != named && is_due && *runtime.time().is_linked.borrow() {
+            // A hub may not have heard of the addresses yet, or be of an older build.
+            let is_repeated = tried.as_ref().is_some_and(|(last, _)| *last == wanted);
+            renew(&runtime, &runtime.uplink_addresses(&given).await).await;
+            named = named_addresses(&runtime);
+            tried = Some((wanted.clone(), Instant::now() + if is_repeated { AGAIN } else { LOOK }));
+        }
+        sleep(ADDRESSES_LOOK).await;
+        if wanted == named && positions.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the addresses in the edge's API-only certificate. A certificate that cannot be read has none.
+fn named_addresses(runtime: &Runtime) -> BTreeSet<String> {
+    let api = ApiCertificate::load(&runtime.renewals().data_dir, &runtime.identity());
+    api.ok().flatten().map(|api| api.addresses()).unwrap_or_default()
 }
 
 /// Returns a hub's identity whose certificate names the hub's current hosts.

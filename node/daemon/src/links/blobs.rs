@@ -1,20 +1,28 @@
 //! The streams of blobs on a link: one in each direction, beside the session's stream and below it in priority.
+//!
+//! Two hubs have a further one in each direction, over which they copy their repositories.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::num::NonZeroU64;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use driftless_content::registry::copying::{self, FOLLOW, Position};
 use driftless_content::transfer::{self, Client};
 use driftless_core::name::Scope;
 use driftless_sync::proto::{PeerKind, SessionId};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
-use tokio::io::Join;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Join};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::Runtime;
 
 /// Most nodes of sites that fetch at a time. Each may take 300 KiB of memory. Others come back later.
 const SITES_SERVED_MAX: usize = 1_024;
+
+/// Pause after another hub has ended the copying of repositories. A hub of an older build always does.
+const FOLLOW_AGAIN: Duration = Duration::from_secs(60);
 
 /// Both directions of a stream.
 pub(crate) type Stream = Join<RecvStream, SendStream>;
@@ -25,6 +33,8 @@ pub(crate) struct BlobLinks {
     /// The links over which this node may fetch. A hub fetches from no site.
     pub(crate) sources: watch::Sender<BTreeMap<SessionId, Link>>,
     places: Semaphore,
+    /// How far this hub has copied the repositories of each other hub.
+    followed: Mutex<BTreeMap<PeerKind, Position>>,
     rate_limit: Option<NonZeroU64>,
 }
 
@@ -43,7 +53,12 @@ struct Served<'a>(&'a Link, Option<NonZeroU64>);
 
 impl BlobLinks {
     pub(crate) fn new(rate_limit: Option<NonZeroU64>) -> Self {
-        Self { sources: watch::Sender::default(), places: Semaphore::new(SITES_SERVED_MAX), rate_limit }
+        Self {
+            sources: watch::Sender::default(),
+            places: Semaphore::new(SITES_SERVED_MAX),
+            followed: Mutex::default(),
+            rate_limit,
+        }
     }
 }
 
@@ -63,22 +78,116 @@ pub(super) async fn carry(
 ) -> Infallible {
     if offered.await.is_ok() {
         let links = runtime.blob_links();
-        link.connection.set_max_concurrent_bi_streams(2u32.into());
+        let is_between_hubs = link.peer.is_hub() && runtime.identity().is_hub();
+        link.connection.set_max_concurrent_bi_streams((2 + u32::from(is_between_hubs)).into());
         let _listed = (link.peer.is_hub() || !runtime.identity().is_hub()).then(|| {
             links.sources.send_modify(|sources| drop(sources.insert(session, link.clone())));
             Listed(links, session)
         });
+        // The boxes keep the task of an idle link small.
+        if is_between_hubs {
+            Box::pin(between_hubs(runtime, &link)).await;
+        }
         while let Ok(stream) = link.connection.accept_bi().await {
-            // The box keeps the task of an idle link small.
-            if let Err(error) = Box::pin(serve(runtime, &link, lowest(stream))).await {
-                tracing::debug!(peer = %link.peer, %error, "a transfer of blobs ended");
-            }
+            note_end(&link, Box::pin(serve(runtime, &link, lowest(stream))).await);
         }
     }
     std::future::pending().await
 }
 
-async fn serve(runtime: &Runtime, link: &Link, stream: Stream) -> std::io::Result<()> {
+/// Serves blobs and repositories to another hub, and copies its repositories, until the connection ends.
+async fn between_hubs(runtime: &Runtime, link: &Link) {
+    let (blobs, mut for_blobs) = mpsc::channel(1);
+    let (changes, mut for_changes) = mpsc::channel(1);
+    let accept = async {
+        while let Ok(stream) = link.connection.accept_bi().await {
+            let (mut receive, send) = lowest(stream).into_inner();
+            let passed = match receive.read_u8().await {
+                Ok(FOLLOW) => changes.send(tokio::io::join(receive, send)).await.is_ok(),
+                Ok(kind) => blobs
+                    .send(tokio::io::join(std::io::Cursor::new([kind]).chain(receive), send))
+                    .await
+                    .is_ok(),
+                Err(_) => continue,
+            };
+            debug_assert!(passed, "the receivers live as long as this loop");
+        }
+    };
+    let serve_blobs = async {
+        while let Some(stream) = for_blobs.recv().await {
+            note_end(link, serve(runtime, link, stream).await);
+        }
+    };
+    let serve_changes = async {
+        let Ok(run) = runtime.owner.read_async(|node| node.replica.boot().0).await else { return };
+        let mut next = for_changes.recv().await;
+        while let Some(stream) = next.take() {
+            // A follower that opens another stream has given this one up.
+            next = tokio::select! {
+                newer = for_changes.recv() => newer,
+                ended = copying::serve(&runtime.content().repositories, run, stream) => {
+                    note_end(link, ended);
+                    for_changes.recv().await
+                }
+            };
+        }
+    };
+    tokio::select! {
+        () = accept => {}
+        () = serve_blobs => {}
+        () = serve_changes => {}
+        () = follow(runtime, link) => {}
+    }
+}
+
+/// Copies the repositories of another hub, until the connection ends.
+async fn follow(runtime: &Runtime, link: &Link) {
+    let mut following = Following::of(runtime.blob_links(), &link.peer);
+    while let Ok(stream) = link.open().await {
+        let Err(error) =
+            copying::follow(&runtime.content().repositories, &mut following.position, stream).await;
+        if link.connection.close_reason().is_none() && error.kind() != std::io::ErrorKind::UnexpectedEof {
+            tracing::warn!(peer = %link.peer, %error, "the hub cannot copy repositories, and tries again");
+        }
+        tokio::time::sleep(FOLLOW_AGAIN).await;
+    }
+}
+
+/// A position in the changes of another hub. The next link goes on from there once this value is dropped.
+struct Following<'a> {
+    links: &'a BlobLinks,
+    peer: &'a PeerKind,
+    position: Position,
+}
+
+impl<'a> Following<'a> {
+    fn of(links: &'a BlobLinks, peer: &'a PeerKind) -> Self {
+        let position = links.followed.lock().unwrap_or_else(PoisonError::into_inner).get(peer).copied();
+        Self { links, peer, position: position.unwrap_or_default() }
+    }
+}
+
+impl Drop for Following<'_> {
+    fn drop(&mut self) {
+        self.links
+            .followed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(self.peer.clone(), self.position);
+    }
+}
+
+fn note_end(link: &Link, ended: std::io::Result<()>) {
+    if let Err(error) = ended {
+        tracing::debug!(peer = %link.peer, %error, "a transfer of content ended");
+    }
+}
+
+async fn serve(
+    runtime: &Runtime,
+    link: &Link,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> std::io::Result<()> {
     let links = runtime.blob_links();
     let place = links.places.try_acquire();
     if place.is_err() && !link.peer.is_hub() {
@@ -97,6 +206,10 @@ impl Client for Served<'_> {
     fn may_hold(&self, namespace: &str) -> bool {
         // A peer may hold the catalog of a namespace whole or not at all, like its profiles.
         self.0.peer.may_hold(&Scope::profiles(namespace))
+    }
+
+    fn is_hub(&self) -> bool {
+        self.0.peer.is_hub()
     }
 
     fn rate_limit(&self) -> Option<u64> {

@@ -4,14 +4,17 @@
 
 pub(crate) mod catalog;
 mod fetch;
+pub(crate) mod releasing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_content::blobs::{BlobError, Blobs};
+use driftless_content::oci::{Descriptor, Platforms};
 use driftless_content::on_disk;
-use driftless_content::plan::{Holding, Need, Obstacle, Planner, Wishes};
+use driftless_content::plan::{Covered, Holding, Need, Obstacle, Planner, Trust, Wishes};
+use driftless_content::release::{Release, Version};
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::hubs;
 use tokio::sync::watch;
@@ -50,7 +53,9 @@ pub(crate) async fn keep(
     while let Ok(Some(now)) = wanted.wait_for(Option::is_some).await.map(|now| now.clone()) {
         blobs_changed.mark_unchanged();
         let links = sources.borrow_and_update().clone();
-        let is_idle = now.wishes.releases.is_empty() && content.blobs.namespaces().is_empty();
+        let pushed = pushed_elsewhere(&content.blobs);
+        let is_idle =
+            now.wishes.releases.is_empty() && content.blobs.namespaces().is_empty() && pushed.is_empty();
         let mut planned = Ok(vec![]);
         if !is_idle {
             let (blobs, now) = (Arc::clone(&content.blobs), Arc::clone(&now));
@@ -76,7 +81,7 @@ pub(crate) async fn keep(
         content.holdings.send_if_modified(|last| std::mem::replace(last, shown) != *last);
         tell_fleet(&runtime, &holdings).await;
         let tried = Instant::now();
-        if fetcher.fetch(content, due.iter().map(|at| &holdings[*at])).await {
+        if fetcher.fetch(content, due.iter().map(|at| &holdings[*at]).chain(&pushed)).await {
             continue;
         }
         let round = Instant::now() + ROUND_EVERY.min(scrub_within / 4);
@@ -88,6 +93,38 @@ pub(crate) async fn keep(
             else => return,
         }
     }
+}
+
+/// Returns the blobs of repositories that a hub lacks. The fetcher takes those of a namespace for a pinned release.
+fn pushed_elsewhere(blobs: &Blobs) -> Vec<Holding> {
+    let mut missing: BTreeMap<String, Vec<Covered>> = BTreeMap::new();
+    for id in blobs.missing_for_registry() {
+        let descriptor = Descriptor { media_type: String::new(), digest: id.digest, size: None };
+        missing.entry(id.namespace().to_owned()).or_default().push(Covered {
+            descriptor,
+            is_held: false,
+            held_bytes: 0,
+        });
+    }
+    let holding = |(namespace, blobs)| {
+        let release = Release {
+            name: String::new(),
+            version: Version { namespace, app: String::new(), version: String::new() },
+            created_ms: 0,
+            artifacts: vec![],
+            platforms: Platforms::new(),
+            is_pinned: true,
+            held_by: BTreeMap::new(),
+        };
+        Holding {
+            release: Arc::new(release),
+            need: Need::Pinned,
+            blobs,
+            obstacle: None,
+            trust: Trust::Unasked,
+        }
+    };
+    missing.into_iter().map(holding).collect()
 }
 
 /// Hashes the blobs whose turn has come. The scrub started at a time, and has a length of its round.

@@ -36,7 +36,7 @@ impl Keeping {
     pub(super) fn open(data_dir: &Path, limits: Limits) -> Result<Self, DaemonError> {
         let path = data_dir.join(CONTENT_DIR);
         let failed = |source| DaemonError::File { path: path.clone(), source };
-        let content = Content::new(Blobs::open(&path, limits).map_err(failed)?);
+        let content = Blobs::open(&path, limits).and_then(Content::open).map_err(failed)?;
         let planner = Planner::open(Arc::clone(&content.blobs)).map_err(failed)?;
         Ok(Self { content, planner, wanted: watch::Sender::default() })
     }

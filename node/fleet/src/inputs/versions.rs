@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use driftless_content::signatures::Keys;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
@@ -22,6 +23,11 @@ impl NamespaceInputs {
     /// Returns the apps whose sites wait for the content of a release.
     pub fn waiting_apps(&self) -> impl Iterator<Item = &str> {
         self.apps.iter().filter(|app| app.written["spec"]["waitForContent"] == true).map(|app| &*app.name)
+    }
+
+    /// Returns the keys of the apps that ask for signatures.
+    pub fn signing_keys(&self) -> impl Iterator<Item = (&str, Keys)> {
+        self.apps.iter().filter_map(|app| Some((&*app.name, Keys::of(&app.written)?)))
     }
 
     /// Returns each version that a channel, a rollout, a profile or an override names.

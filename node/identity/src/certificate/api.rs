@@ -1,8 +1,10 @@
 //! An edge's certificate for its API alone, which outlasts any absence from its hubs.
 //!
-//! It serves only as a server's certificate, and has no SPIFFE id. So no node takes its holder for a peer. Its one name
-//! is the node's own, so a stolen key cannot pose as another node's API.
+//! It serves only as a server's certificate, and has no SPIFFE id. So no node takes its holder for a peer. It has the
+//! node's own name, and the addresses that operators gave its site. So a stolen key cannot pose as the API of another site.
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use driftless_core::ids::Author;
@@ -26,22 +28,34 @@ pub struct ApiCertificate {
 }
 
 impl ApiCertificate {
-    /// Issues the certificate of a site's node for ten years, in PEM.
+    /// Issues the certificate of a site's node for ten years, in PEM. `addresses` are host names and IP addresses.
     pub fn issue(
         hub: &NodeIdentity,
         (namespace, site, node): (&str, &str, &str),
         key: Author,
+        addresses: &BTreeSet<String>,
         now: u64,
     ) -> Result<String, IssueError> {
         let name = name_of(namespace, site, node);
         let mut params = common_params(node, now, ISSUER_LIFETIME)?;
         // A client whose clock is behind may take it for as long as it takes the issuer.
         params.not_before = rcgen::date_time_ymd(1970, 1, 2);
-        params.serial_number = Some(serial(&name, &key.0, now));
+        params.serial_number = Some(serial(&format!("{name} {addresses:?}"), &key.0, now));
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.subject_alt_names = vec![SanType::DnsName(name.try_into()?)];
+        for address in addresses {
+            params.subject_alt_names.push(match address.parse() {
+                Ok(ip) => SanType::IpAddress(ip),
+                Err(_) => SanType::DnsName(address.clone().try_into()?),
+            });
+        }
+        // A client that dials an IP address names no server. So this certificate also serves those of the node's machine.
+        if addresses.iter().any(|address| address.parse::<IpAddr>().is_ok()) {
+            let own = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
+            params.subject_alt_names.extend(own.map(SanType::IpAddress));
+        }
         let certificate = signed_by_hub(&hub.issuing_hub()?, &params, key, now)?;
         Ok(pem::encode_certificates(&[certificate, hub.chain[1].clone()]))
     }
@@ -69,6 +83,20 @@ impl ApiCertificate {
     /// Writes the certificate to `dir/identity`, durably.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         Directory::open(dir).write_api_chain(&pem::encode_certificates(&self.chain))
+    }
+
+    /// Returns whether the certificate is good for a host name or an IP address.
+    pub fn names(&self, address: &str) -> bool {
+        let leaf = self.chain.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        leaf.zip(ServerName::try_from(address).ok())
+            .is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
+    }
+
+    /// Returns the addresses of its site that the certificate names, without those of loopback.
+    pub fn addresses(&self) -> BTreeSet<String> {
+        let is_of_site =
+            |name: &String| *name != self.name && !name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        self.chain.iter().take(1).flat_map(peer::hosts_of).filter(is_of_site).collect()
     }
 
     /// Returns the name by which clients ask for this certificate.

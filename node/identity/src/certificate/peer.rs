@@ -201,6 +201,24 @@ pub fn is_edge(certificate: &CertificateDer<'_>) -> bool {
         || names.is_some_and(|names| names.value.general_names.iter().any(is_of_api))
 }
 
+/// Returns the host names and IP addresses of a certificate.
+pub(super) fn hosts_of(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok(certificate) = parse(certificate) else { return vec![] };
+    let host = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let short = <[u8; 4]>::try_from(*bytes).map(std::net::IpAddr::from);
+            short
+                .or_else(|_| <[u8; 16]>::try_from(*bytes).map(std::net::IpAddr::from))
+                .ok()
+                .map(|ip| ip.to_string())
+        }
+        _ => None,
+    };
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect()
+}
+
 /// Returns the time at which a certificate says that it was issued, in Unix seconds.
 pub(crate) fn issued_at(certificate: &CertificateDer<'_>) -> Option<u64> {
     let not_before = seconds(parse(certificate).ok()?.validity().not_before.timestamp());

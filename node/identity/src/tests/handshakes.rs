@@ -91,8 +91,10 @@ fn the_certificate_for_the_api_serves_its_one_name_and_no_peer() {
     let began = now() - 400 * DAY;
     let mut fleet = Fleet::start(began);
     let (edge, other) = (fleet.enrol_edge("store-1", "a", began), fleet.enrol_edge("store-1", "b", began));
-    let issue =
-        |node, key| ApiCertificate::issue(&fleet.hub, ("default", "store-1", node), key, began).unwrap();
+    let issue = |node, key| {
+        ApiCertificate::issue(&fleet.hub, ("default", "store-1", node), key, &Default::default(), began)
+            .unwrap()
+    };
     assert!(ApiCertificate::from_pem(&edge, &issue("b", edge.author())).is_none());
     assert!(ApiCertificate::from_pem(&edge, &issue("a", other.author())).is_none());
     let api = ApiCertificate::from_pem(&edge, &issue("a", edge.author())).unwrap();

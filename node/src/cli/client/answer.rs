@@ -56,11 +56,14 @@ impl Refusal {
     pub(super) fn read(status: StatusCode, bytes: &[u8]) -> Self {
         let body: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let text = |key: &str| body[key].as_str().map(str::to_owned);
+        let of_registry = body["errors"][0]["message"].as_str().map(str::to_owned);
         let shown = || String::from_utf8_lossy(bytes).chars().take(500).collect::<String>();
         Self {
             code: status.as_u16(),
             reason: text("reason").unwrap_or_default(),
-            message: text("message").unwrap_or_else(|| format!("{status}: {}", shown().trim())),
+            message: text("message")
+                .or(of_registry)
+                .unwrap_or_else(|| format!("{status}: {}", shown().trim())),
         }
     }
 }

@@ -135,7 +135,7 @@ fn resolve_paths(config: &mut Value, base: &Path) {
 }
 
 /// Returns the credentials of a context, and the way to its node. `server` replaces the address of the node.
-pub(super) fn credentials(
+pub(in crate::cli) fn credentials(
     mut config: Value,
     context: Option<&str>,
     server: Option<&str>,

@@ -2,10 +2,10 @@
 
 mod archive;
 mod gather;
-mod images;
+pub(super) mod images;
 mod login;
 mod push;
-mod registry;
+pub(super) mod registry;
 mod workloads;
 
 use std::path::PathBuf;

@@ -1,12 +1,13 @@
 //! The applier's part in content: it says what the site needs, waits for a release, and reports how far that is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_content::oci::Platforms;
-use driftless_content::plan::{Holding, Need, Obstacle, Wishes};
+use driftless_content::plan::{Holding, Need, Obstacle, Trust, Wishes};
 use driftless_content::release::{Release, Version};
+use driftless_content::signatures::Keys;
 use driftless_core::name::Kind;
 use driftless_core::replica::LabelSelector;
 use driftless_core::store::StoreError;
@@ -37,7 +38,9 @@ pub(super) struct Needs {
     /// The apps after the next waves of rollouts.
     next: Value,
     platforms: Platforms,
+    /// The apps that wait for their content. All with keys do.
     waiting_apps: BTreeSet<String>,
+    keys: BTreeMap<String, Arc<Keys>>,
     fetch_windows: Option<Result<Windows, String>>,
     windows: Option<Result<Windows, String>>,
 }
@@ -60,10 +63,13 @@ impl Needs {
         let with_content = background.inputs.releases().filter(|resource| Release::has_content(resource));
         let releases: Vec<_> =
             with_content.filter_map(|resource| Release::read(resource)).map(Arc::new).collect();
-        let waiting_apps = background.inputs.waiting_apps().map(str::to_owned).collect();
+        let keys: BTreeMap<_, _> =
+            background.inputs.signing_keys().map(|(app, keys)| (app.to_owned(), Arc::new(keys))).collect();
+        let waiting_apps =
+            background.inputs.waiting_apps().map(str::to_owned).chain(keys.keys().cloned()).collect();
         let own = [format!("linux/{}", architecture())].into();
         if releases.is_empty() {
-            return Ok(Self { waiting_apps, platforms: own, ..Self::default() });
+            return Ok(Self { waiting_apps, keys, platforms: own, ..Self::default() });
         }
         let mut platforms: Platforms = own;
         // An edge holds the machines of its own site alone.
@@ -77,6 +83,7 @@ impl Needs {
             next: background.next.as_ref().map(|next| next.apps.clone()).unwrap_or_default(),
             platforms,
             waiting_apps,
+            keys,
             fetch_windows: Windows::of(deciding, FETCH_WINDOW),
             windows: Windows::of(deciding, WINDOW),
         })
@@ -114,6 +121,7 @@ impl Keeper {
             desired: of(desired),
             next: versions(place, &needs.next),
             platforms: needs.platforms.clone(),
+            keys: needs.keys.clone(),
         };
         let ahead = needs.fetch_windows.as_ref().or(needs.windows.as_ref());
         let windows =
@@ -132,7 +140,7 @@ impl Keeper {
         }
     }
 
-    /// Returns why a configuration has to wait: an app asks for all content of a release that is new to the site.
+    /// Returns why a configuration has to wait: an app asks for the content or the signatures of a new release.
     pub(super) fn delay(&self, needs: &Needs, active: Option<&Config>, desired: &Config) -> Option<Refusal> {
         let holdings = self.holdings.borrow().clone().unwrap_or_default();
         needs.waiting_apps.iter().find_map(|app| {
@@ -150,8 +158,12 @@ impl Keeper {
                 return Some(Refusal(PREFETCHING, format!("0 % of {what}{why}")));
             };
             let share = format!("{} % of {what}", stepped(holding.percent()));
+            // The last plan may be older than the keys.
+            let is_trusted = needs.keys.get(app).is_none_or(|keys| {
+                holding.need == Need::Runs || holding.trust == Trust::SignedBy(Arc::clone(keys))
+            });
             Some(match &holding.obstacle {
-                _ if holding.is_complete() => return None,
+                _ if holding.is_complete() && is_trusted => return None,
                 None | Some(Obstacle::Unneeded) => Refusal(PREFETCHING, share),
                 Some(Obstacle::Waits(why)) => Refusal(PREFETCHING, format!("{share}: {why}")),
                 Some(Obstacle::NoRoom(why)) => Refusal("NoRoomForContent", format!("{share}: {why}")),

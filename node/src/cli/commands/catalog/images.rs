@@ -3,13 +3,49 @@
 use std::io::Read;
 
 use driftless_content::oci::Descriptor;
+use driftless_content::{Digest, on_disk};
+use indicatif::ProgressBar;
+use tokio::io::AsyncWriteExt as _;
 
+use crate::cli::client::context::Session;
+use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 
+/// Bytes that a command reads from a source at a time.
+const CHUNK_BYTES: usize = 256 << 10;
+
 /// The bytes of a blob, as they come from its source.
-pub(super) type Bytes = Box<dyn Read + Send>;
+pub(in crate::cli::commands) type Bytes = Box<dyn Read + Send>;
 
 /// A place that has the blobs of images.
-pub(super) trait Images: Send + Sync {
+pub(in crate::cli::commands) trait Images: Send + Sync {
     fn open(&self, blob: &Descriptor) -> Result<Bytes, Failure>;
+}
+
+/// Passes a blob from its source to the hub, which checks its digest.
+pub(in crate::cli::commands) async fn pass(
+    session: &Session,
+    path: &Query,
+    digest: Digest,
+    open: impl FnOnce() -> Result<Bytes, Failure> + Send + 'static,
+    bar: ProgressBar,
+) -> Result<(), Failure> {
+    let (mut pipe, end) = tokio::io::duplex(CHUNK_BYTES);
+    let runtime = tokio::runtime::Handle::current();
+    let pump = on_disk(move || {
+        let mut source = open()?;
+        let mut buffer = vec![0; CHUNK_BYTES];
+        loop {
+            let read = source
+                .read(&mut buffer)
+                .map_err(|source| Failure::io("read", format!("blob {digest}"), source))?;
+            // A hub that takes no more bytes gives the reason itself.
+            if read == 0 || runtime.block_on(pipe.write_all(&buffer[..read])).is_err() {
+                return Ok::<(), Failure>(());
+            }
+            bar.inc(read as u64);
+        }
+    });
+    let (pumped, pushed) = tokio::join!(pump, session.client.upload(path.as_str(), end));
+    pumped.and(pushed.map(drop).map_err(Failure::from))
 }

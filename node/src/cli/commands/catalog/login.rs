@@ -1,7 +1,7 @@
 //! The operator's logins at registries, as `docker login`, `podman login` and `helm registry login` keep them.
 
 use std::io::{ErrorKind, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use base64::Engine as _;
@@ -33,12 +33,12 @@ impl Login {
     }
 }
 
-/// Returns the first login for the registry of an image.
-pub(super) fn of(reference: &Reference) -> Result<Option<Login>, Failure> {
-    for path in files() {
+/// Returns the first login for the registry of an image. A given file takes the place of the usual ones.
+pub(super) fn of(reference: &Reference, given: Option<&Path>) -> Result<Option<Login>, Failure> {
+    for path in given.map_or_else(|| files().collect(), |path| vec![path.to_owned()]) {
         let failed = |error| Failure::io("read the logins in", path.display().to_string(), error);
         let bytes = match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == ErrorKind::NotFound && given.is_none() => continue,
             bytes => bytes.map_err(failed)?,
         };
         let config: Value = serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?;

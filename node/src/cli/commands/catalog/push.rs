@@ -1,7 +1,6 @@
 //! `catalog push` sends the blobs that a hub lacks, and then makes the release.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,13 +12,12 @@ use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::UNDER_REPLICATED;
 use driftless_format::import::name_suffix;
 use driftless_format::size::human_size;
-use indicatif::ProgressBar;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
-use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::gather::{Blob, Gathered, Known, Order, gather};
+use super::images::pass;
 use super::{content, items, progress_bar, size, text};
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::Session;
@@ -27,8 +25,6 @@ use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::{note, print};
 
-/// Bytes that the command reads from a source at a time.
-const CHUNK_BYTES: usize = 256 << 10;
 /// Most digests in one question to the hub, which hashes each blob that it has not read since its start.
 const OFFERED_MAX: usize = 16;
 /// Longest wait until the hub says that it holds the release.
@@ -209,7 +205,8 @@ async fn send(session: &Session, mut blobs: BTreeMap<Digest, Blob>) -> Result<u6
     let bytes = lacking.iter().fold(0, |sum, (_, blob)| blob.size.saturating_add(sum));
     let bar = progress_bar(bytes);
     for (digest, blob) in lacking {
-        send_blob(session, digest, blob, bar.clone()).await?;
+        let path = content(session).segment(&digest.to_string()).with("size", &blob.size.to_string());
+        pass(session, &path, digest, blob.open, bar.clone()).await?;
     }
     Ok(bytes)
 }
@@ -217,29 +214,6 @@ async fn send(session: &Session, mut blobs: BTreeMap<Digest, Blob>) -> Result<u6
 async fn missing(session: &Session, digests: &[Digest]) -> Result<Vec<Digest>, Failure> {
     let answer = session.post(&content(session), &json!({"digests": digests})).await?;
     Vec::deserialize(&answer["missing"]).map_err(|error| Failure::answer("a push", error.to_string()))
-}
-
-/// Passes a blob from its source to the hub, which checks its digest.
-async fn send_blob(session: &Session, digest: Digest, blob: Blob, bar: ProgressBar) -> Result<(), Failure> {
-    let path = content(session).segment(&digest.to_string()).with("size", &blob.size.to_string());
-    let (mut pipe, end) = tokio::io::duplex(CHUNK_BYTES);
-    let runtime = tokio::runtime::Handle::current();
-    let pump = on_disk(move || {
-        let mut source = (blob.open)()?;
-        let mut buffer = vec![0; CHUNK_BYTES];
-        loop {
-            let read = source
-                .read(&mut buffer)
-                .map_err(|source| Failure::io("read", format!("blob {digest}"), source))?;
-            // A hub that takes no more bytes gives the reason itself.
-            if read == 0 || runtime.block_on(pipe.write_all(&buffer[..read])).is_err() {
-                return Ok::<(), Failure>(());
-            }
-            bar.inc(read as u64);
-        }
-    });
-    let (pumped, pushed) = tokio::join!(pump, session.client.upload(path.as_str(), end));
-    pumped.and(pushed.map(drop).map_err(Failure::from))
 }
 
 /// Waits until the hub has told the fleet that it holds a release.

@@ -1,13 +1,18 @@
 //! Reads one repository of a registry, by the OCI distribution specification 1.1.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
 
 use driftless_content::Digest;
-use driftless_content::oci::{DEFAULT_REGISTRY, Descriptor, MANIFEST_BYTES_MAX, MANIFESTS, Reference};
+use driftless_content::oci::{
+    DEFAULT_REGISTRY, Descriptor, MANIFEST_BYTES_MAX, MANIFESTS, Reference, is_tag,
+};
+use driftless_content::registry::tags;
+use driftless_fleet::clock::now_ms;
 use serde::Deserialize as _;
 use serde_json::Value;
 use ureq::http::Response;
@@ -21,25 +26,29 @@ use crate::cli::failure::Failure;
 
 /// Longest wait for a connection, and for the next bytes.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Tags under which cosign keeps signatures and attestations, behind the digest of their image.
-const COSIGN_TAGS: [&str; 2] = [".sig", ".att"];
-/// Most pages of one list of referrers.
-const PAGES_MAX: usize = 16;
+/// Most pages of one list of tags or referrers, and its most bytes.
+const PAGES_MAX: usize = 1_000;
+const LIST_BYTES_MAX: usize = 16 << 20;
+/// The pause after a rate limit that names none.
+const UNNAMED_PAUSE: Duration = Duration::from_secs(3_600);
 
 /// A repository.
-pub(super) struct Registry {
+pub(in crate::cli::commands) struct Registry {
     agent: Agent,
     reference: Reference,
     /// Scheme and host.
     origin: String,
+    /// The file with logins, in place of the usual ones.
+    logins: Option<PathBuf>,
     authorization: Mutex<Option<String>>,
+    pause: OnceLock<Duration>,
     /// The manifest that was found last. Registries limit how many a client may ask for.
     last: Mutex<Option<(Digest, Vec<u8>)>>,
 }
 
 impl Registry {
     /// Makes a client. A registry on this machine may lack TLS, and needs no proxy.
-    pub(super) fn of(reference: &Reference, is_plain: bool) -> Result<Self, Failure> {
+    pub(in crate::cli::commands) fn of(reference: &Reference, is_plain: bool) -> Result<Self, Failure> {
         let host =
             if reference.registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { &reference.registry };
         let name =
@@ -65,13 +74,20 @@ impl Registry {
             agent,
             reference: reference.clone(),
             origin,
+            logins: None,
             authorization: Mutex::default(),
+            pause: OnceLock::new(),
             last: Mutex::default(),
         })
     }
 
+    /// Takes the logins from a file, if one is given.
+    pub(in crate::cli::commands) fn with_logins(self, logins: Option<PathBuf>) -> Self {
+        Self { logins, ..self }
+    }
+
     /// Returns the manifest under a tag or a digest, if there is one.
-    pub(super) fn find(&self, name: &str) -> Result<Option<Descriptor>, Failure> {
+    pub(in crate::cli::commands) fn find(&self, name: &str) -> Result<Option<Descriptor>, Failure> {
         let Some(response) = self.get(&self.path("manifests", name))? else { return Ok(None) };
         let said = response.body().mime_type().unwrap_or_default().to_owned();
         let bytes = self.whole(response)?;
@@ -89,48 +105,89 @@ impl Registry {
         Ok(Some(descriptor))
     }
 
+    /// Returns the digest of a tag, if the registry tells it. Docker Hub does not count this question as a pull.
+    pub(in crate::cli::commands) fn digest_of(&self, tag: &str) -> Result<Option<Digest>, Failure> {
+        let response = self.ask(true, &self.path("manifests", tag))?;
+        Ok(response.and_then(|response| {
+            response.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
+        }))
+    }
+
+    /// Returns all tags.
+    pub(in crate::cli::commands) fn tags(&self) -> Result<BTreeSet<String>, Failure> {
+        let tags = self.list(self.path("tags", "list"), "tags")?.ok_or_else(|| self.no_access())?;
+        Ok(tags.iter().map(text).filter(|tag| is_tag(tag)).map(str::to_owned).collect())
+    }
+
+    /// Returns the manifests that refer to a subject, or `None` if the registry keeps no such lists.
+    pub(in crate::cli::commands) fn listed_referrers(
+        &self,
+        subject: Digest,
+    ) -> Result<Option<Vec<Descriptor>>, Failure> {
+        let listed = self.list(self.path("referrers", &subject.to_string()), "manifests")?;
+        let read =
+            |entries: Vec<Value>| entries.iter().map(Descriptor::deserialize).collect::<Result<_, _>>();
+        listed.map(read).transpose().map_err(|error| self.refusal(&error.to_string()))
+    }
+
     /// Returns the signatures and other artifacts that belong to a manifest, each with its reference.
-    pub(super) fn referrers(&self, subject: Digest) -> Result<Vec<(Descriptor, String)>, Failure> {
+    pub(in crate::cli::commands) fn referrers(
+        &self,
+        subject: Digest,
+    ) -> Result<Vec<(Descriptor, String)>, Failure> {
         let named = |tag, digest| Reference { tag, digest, ..self.reference.clone() }.to_string();
-        let mut found = vec![];
-        let mut tags: Vec<String> =
-            COSIGN_TAGS.iter().map(|end| format!("sha256-{}{end}", subject.hex())).collect();
-        let mut page = Some(self.path("referrers", &subject.to_string()));
-        for _ in 0..PAGES_MAX {
-            let Some(path) = page.take() else { break };
-            let Some(response) = self.get(&path)? else {
-                // A registry without that list keeps it as an index under a tag.
-                tags.push(format!("sha256-{}", subject.hex()));
-                break;
-            };
-            let link = response.headers().get("link").and_then(|link| link.to_str().ok());
-            let link = link.and_then(|link| Some(link.split_once('<')?.1.split_once('>')?.0));
-            page = link.map(|link| link.strip_prefix(&self.origin).unwrap_or(link).to_owned());
-            let listed = self.json(response)?;
-            for entry in items(&listed["manifests"]) {
-                let entry =
-                    Descriptor::deserialize(entry).map_err(|error| self.refusal(&error.to_string()))?;
-                found.push((entry.clone(), named(None, Some(entry.digest))));
-            }
-            page.take_if(|page| !page.starts_with('/'));
-        }
-        if page.is_some() {
-            return Err(
-                self.refusal(&format!("lists more than {PAGES_MAX} pages of signatures for {subject}"))
-            );
-        }
+        let listed = self.listed_referrers(subject)?;
+        // A registry without that list keeps it as an index under the last tag.
+        let tags = tags::beside(subject).into_iter().take(2 + usize::from(listed.is_none()));
+        let mut found: Vec<_> = listed
+            .into_iter()
+            .flatten()
+            .map(|entry| (entry.clone(), named(None, Some(entry.digest))))
+            .collect();
         for tag in tags {
             found.extend(self.find(&tag)?.map(|descriptor| (descriptor, named(Some(tag), None))));
         }
         Ok(found)
     }
 
-    /// Asks for a path, and signs in if the registry wants that. Returns `None` if there is no such thing.
+    /// Returns the pause that the registry has asked for, if it has.
+    pub(in crate::cli::commands) fn pause(&self) -> Option<Duration> {
+        self.pause.get().copied()
+    }
+
+    /// Returns the entries of a field on all pages of a list, or `None` if there is no such list.
+    fn list(&self, mut path: String, field: &str) -> Result<Option<Vec<Value>>, Failure> {
+        let (mut entries, mut bytes) = (vec![], 0);
+        for page in 0..PAGES_MAX {
+            let Some(response) = self.get(&path)? else { return Ok((page > 0).then_some(entries)) };
+            let link = response.headers().get("link").and_then(|link| link.to_str().ok());
+            let link = link.and_then(|link| Some(link.split_once('<')?.1.split_once('>')?.0));
+            let next = link.map(|link| link.strip_prefix(&self.origin).unwrap_or(link).to_owned());
+            let listed = self.json(response)?;
+            bytes += listed.to_string().len();
+            entries.extend(items(&listed[field]).cloned());
+            match next.filter(|next| next.starts_with('/')) {
+                None => return Ok(Some(entries)),
+                Some(_) if bytes > LIST_BYTES_MAX => break,
+                Some(next) => path = next,
+            }
+        }
+        Err(self.refusal(&format!(
+            "lists {field} on more than {PAGES_MAX} pages, or in more than {LIST_BYTES_MAX} bytes"
+        )))
+    }
+
     fn get(&self, path: &str) -> Result<Option<Response<Body>>, Failure> {
+        self.ask(false, path)
+    }
+
+    /// Asks for a path, and signs in if the registry wants that. Returns `None` if there is no such thing.
+    fn ask(&self, is_head: bool, path: &str) -> Result<Option<Response<Body>>, Failure> {
         let mut authorization = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let ask = |authorization: Option<&String>| {
-            let mut request =
-                self.agent.get(format!("{}{path}", self.origin)).header("accept", MANIFESTS.join(", "));
+            let url = format!("{}{path}", self.origin);
+            let request = if is_head { self.agent.head(url) } else { self.agent.get(url) };
+            let mut request = request.header("accept", MANIFESTS.join(", "));
             if let Some(authorization) = authorization {
                 request = request.header("authorization", authorization);
             }
@@ -146,18 +203,32 @@ impl Registry {
             200 => Ok(Some(response)),
             404 => Ok(None),
             401 | 403 => Err(self.no_access()),
-            _ => {
-                let status = response.status();
-                let said = self.json(response).unwrap_or_default();
-                Err(self
-                    .refusal(format!("answers {status} {}", text(&said["errors"][0]["message"])).trim_end()))
-            }
+            _ => Err(self.trouble(response)),
         }
+    }
+
+    /// Explains an error of the registry, and notes the pause that it asks for.
+    fn trouble(&self, response: Response<Body>) -> Failure {
+        let status = response.status();
+        let asked = response.headers().get("retry-after").and_then(|value| value.to_str().ok());
+        let asked = asked.and_then(|text| match httpdate::parse_http_date(text) {
+            Ok(time) => {
+                Some(time.duration_since(UNIX_EPOCH + Duration::from_millis(now_ms())).unwrap_or_default())
+            }
+            Err(_) => text.parse().ok().map(Duration::from_secs),
+        });
+        if let Some(pause) = asked.or((status == 429).then_some(UNNAMED_PAUSE)) {
+            self.pause.get_or_init(|| pause);
+        }
+        let said = self.json(response).unwrap_or_default();
+        self.refusal(
+            format!("answers {status} {}", text(&said["errors"][0]["message"]).escape_debug()).trim_end(),
+        )
     }
 
     /// Answers a challenge of the registry with the header for further requests.
     fn sign_in(&self, challenge: &str) -> Result<Option<String>, Failure> {
-        let login = login::of(&self.reference)?;
+        let login = login::of(&self.reference, self.logins.as_deref())?;
         let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
         if !scheme.eq_ignore_ascii_case("bearer") {
             return Ok(login.and_then(|login| login.basic()));
@@ -184,8 +255,10 @@ impl Registry {
             }
         };
         let answer = answer.map_err(|error| self.refusal(&format!("signs no client in: {error}")))?;
-        if !answer.status().is_success() {
-            return Err(self.no_access());
+        match answer.status().as_u16() {
+            200..300 => {}
+            429 | 500.. => return Err(self.trouble(answer)),
+            _ => return Err(self.no_access()),
         }
         let answer = self.json(answer)?;
         Ok(answer["token"]

@@ -1,0 +1,120 @@
+//! The paths and parameters of the distribution protocol.
+
+use axum::http::{HeaderName, Uri};
+use driftless_content::oci::{is_repository, is_tag};
+use driftless_content::registry::{AnyDigest, Key};
+
+use super::error::Error;
+use crate::http::request::query;
+
+/// The header that names the digest of a manifest or a blob.
+pub(super) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
+
+/// A request's path and query.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Route {
+    /// The repository, as the client names it.
+    pub(super) name: String,
+    pub(super) target: Target,
+    parameters: Vec<(String, String)>,
+}
+
+/// What a request is about.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// A tag, a manifest or a blob.
+    Key(Key),
+    Tags,
+    Referrers(AnyDigest),
+    /// The place at which uploads begin.
+    Uploads,
+    Upload(String),
+}
+
+impl Route {
+    /// Reads a path below `/v2`. Returns `None` for `/v2/` itself.
+    ///
+    /// A name may have slashes, and parts such as `blobs`. So the end of the path decides.
+    pub(super) fn of(uri: &Uri) -> Result<Option<Self>, Error> {
+        let path = uri
+            .path()
+            .strip_prefix("/v2")
+            .unwrap_or_default()
+            .trim_matches('/')
+            .replace("%3A", ":")
+            .replace("%3a", ":");
+        let parts: Vec<&str> = path.split('/').collect();
+        let (name, target) = match parts[..] {
+            [""] => return Ok(None),
+            [ref name @ .., "blobs", "uploads"] => (name, Target::Uploads),
+            [ref name @ .., "blobs", "uploads", id] => (name, Target::Upload(id.to_owned())),
+            [ref name @ .., "blobs", text] => (name, Target::Key(Key::Blob(digest(text)?))),
+            [ref name @ .., "manifests", text] if text.contains(':') => {
+                (name, Target::Key(Key::Manifest(digest(text)?)))
+            }
+            [ref name @ .., "manifests", text] => (name, Target::Key(Key::Tag(text.to_owned()))),
+            [ref name @ .., "referrers", text] => (name, Target::Referrers(digest(text)?)),
+            [ref name @ .., "tags", "list"] => (name, Target::Tags),
+            _ => return Err(Error::unknown("UNSUPPORTED", "the distribution protocol has no such path")),
+        };
+        let name = name.join("/");
+        if !is_repository(&name) {
+            let rule =
+                "a repository has up to 255 lower-case letters and digits, with . _ - or / between them";
+            return Err(Error::invalid("NAME_INVALID", rule));
+        }
+        Ok(Some(Self { name, target, parameters: query(uri)? }))
+    }
+
+    /// Returns the first value of a parameter, unless it is empty.
+    pub(super) fn parameter(&self, name: &'static str) -> Option<&str> {
+        self.all(name).next().filter(|value| !value.is_empty())
+    }
+
+    /// Lists the values of a parameter.
+    pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.parameters.iter().filter(move |(given, _)| given == name).map(|(_, value)| &**value)
+    }
+}
+
+/// Reads a digest.
+pub(super) fn digest(text: &str) -> Result<AnyDigest, Error> {
+    text.parse().map_err(|why: String| Error::invalid("DIGEST_INVALID", why))
+}
+
+/// Reads a tag that a client wants to write.
+pub(super) fn tag(text: &str) -> Result<Key, Error> {
+    let wrong = || Error::invalid("MANIFEST_INVALID", "a tag has up to 128 letters, digits and . _ -");
+    is_tag(text).then(|| Key::Tag(text.to_owned())).ok_or_else(wrong)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_name_may_have_the_words_of_the_protocol_in_it() {
+        let read = |path: &str| {
+            Route::of(&path.parse().unwrap()).map(|route| route.map(|route| (route.name, route.target)))
+        };
+        for (path, name, target) in [
+            ("/v2/a/blobs/manifests/list", "a/blobs", Target::Key(Key::Tag("list".into()))),
+            ("/v2/a/manifests/tags/list?n=1", "a/manifests", Target::Tags),
+            ("/v2/v2/a/blobs/uploads/", "v2/a", Target::Uploads),
+            ("/v2/a/blobs/uploads/1", "a", Target::Upload("1".into())),
+        ] {
+            assert_eq!(read(path).unwrap(), Some((name.to_owned(), target)), "{path}");
+        }
+        for wrong in [
+            "/v2/tags/list",
+            "/v2/a/../b/tags/list",
+            "/v2/a//b/tags/list",
+            "/v2/A/tags/list",
+            "/v2/a/blobs/md5:00",
+            "/v2/a",
+        ] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+}

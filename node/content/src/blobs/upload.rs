@@ -1,0 +1,102 @@
+//! A blob whose size and digest its sender names only at the end.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use sha2::{Digest as _, Sha512};
+
+use super::{BlobError, Blobs, Claim, Form, PUSH, remove_file, sync_name};
+use crate::registry::AnyDigest;
+use crate::{BlobId, Digest, Hasher};
+
+/// A running upload. It keeps no file open between two calls, and leaves nothing when it is dropped.
+#[derive(Debug)]
+pub struct Upload {
+    blobs: Arc<Blobs>,
+    /// The namespace, with any digest.
+    place: BlobId,
+    path: PathBuf,
+    hasher: Hasher,
+    written: u64,
+}
+
+impl Blobs {
+    /// Begins an upload into a namespace.
+    pub fn upload(self: &Arc<Self>, namespace: &str) -> Result<Upload, BlobError> {
+        let place = BlobId::new(namespace, Digest([0; 32]));
+        let place = place.ok_or_else(|| BlobError::Wrong(format!("{namespace:?} is no namespace")))?;
+        let mut index = self.index();
+        index.pushes += 1;
+        let path = self.dir.join(namespace).join(format!("{}.{PUSH}", index.pushes));
+        self.create(&path)?;
+        Ok(Upload { blobs: Arc::clone(self), place, path, hasher: Hasher::default(), written: 0 })
+    }
+}
+
+impl Upload {
+    /// Returns how many bytes have come.
+    pub fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Appends bytes, if the store has room for them. After an error, the caller drops the value.
+    pub fn write(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), BlobError> {
+        let length = bytes.len() as u64;
+        {
+            let mut index = self.blobs.index();
+            self.blobs.make_room(&mut index, (length, length), Claim::Since(now_ms), now_ms)?;
+            index.incoming_bytes += length;
+        }
+        self.written += length;
+        self.hasher.update(bytes);
+        Ok(File::options().append(true).open(&self.path)?.write_all(bytes)?)
+    }
+
+    /// Checks the digest that the sender names, and stores the blob. Returns its SHA-256 when it is on disk.
+    pub fn finish(self, named: &AnyDigest, now_ms: u64) -> Result<Digest, BlobError> {
+        let digest = self.hasher.digest();
+        let file = File::open(&self.path)?;
+        let found = if named.sha256().is_some() { digest.to_string() } else { sha512_of(&file)? };
+        if found != named.as_str() {
+            return Err(BlobError::Wrong(format!(
+                "the {} bytes that came have the digest {found}",
+                self.written
+            )));
+        }
+        file.sync_all()?;
+        let mut id = self.place.clone();
+        id.digest = digest;
+        let whole = self.blobs.path(&id, Form::Whole);
+        {
+            let mut index = self.blobs.index();
+            fs::rename(&self.path, &whole)?;
+            // The first reader hashes what the disk has.
+            index.put((id, Form::Whole), self.written, now_ms);
+        }
+        sync_name(&whole)?;
+        self.blobs.changed.send_replace(());
+        Ok(digest)
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        self.blobs.index().incoming_bytes -= self.written;
+        if let Err(error) = remove_file(&self.path) {
+            tracing::warn!(%error, path = %self.path.display(), "an unfinished upload stays on the disk");
+        }
+    }
+}
+
+fn sha512_of(mut file: &File) -> io::Result<String> {
+    let (mut hasher, mut buffer) = (Sha512::new(), vec![0; 64 << 10]);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => break,
+            read => hasher.update(&buffer[..read]),
+        }
+    }
+    Ok(hasher.finalize().iter().fold("sha512:".to_owned(), |text, byte| format!("{text}{byte:02x}")))
+}

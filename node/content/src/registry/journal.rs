@@ -1,0 +1,93 @@
+//! The file in which a hub keeps its repositories: one line of JSON for each change.
+//!
+//! A start reads all lines. It writes the file anew if most of them are outdated, or if one is damaged. A crash can
+//! damage only a line that no client has had an answer for. Other hubs bring back what a disk has lost.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::blobs::{create_dir, sync_name};
+
+/// Name of the file in the directory of the blobs. No namespace has such a name.
+const FILE: &str = "repositories.jsonl";
+
+/// The journal.
+#[derive(Debug)]
+pub(super) struct Journal {
+    dir: PathBuf,
+    /// A write failed, so the file may end within a line.
+    is_torn: bool,
+}
+
+/// What a start found.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    pub(super) lines: usize,
+    pub(super) damaged: usize,
+}
+
+impl Journal {
+    pub(super) fn new(dir: &Path) -> Self {
+        Self { dir: dir.to_owned(), is_torn: false }
+    }
+
+    /// Passes each sound line to `take`, which returns false for one that breaks a rule.
+    pub(super) fn read<T: DeserializeOwned>(&self, mut take: impl FnMut(T) -> bool) -> io::Result<Found> {
+        let mut file = match File::open(self.dir.join(FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::default()),
+            file => BufReader::new(file?),
+        };
+        let (mut found, mut line) = (Found::default(), vec![]);
+        while file.read_until(b'\n', &mut line)? > 0 {
+            let is_taken = line.ends_with(b"\n") && serde_json::from_slice(&line).is_ok_and(&mut take);
+            found.lines += 1;
+            found.damaged += usize::from(!is_taken && line != b"\n");
+            line.clear();
+        }
+        Ok(found)
+    }
+
+    /// Appends lines. They are on disk when this returns.
+    pub(super) fn append<T: Serialize>(&mut self, lines: &[T]) -> io::Result<()> {
+        create_dir(&self.dir)?;
+        let path = self.dir.join(FILE);
+        let mut file = File::options().create(true).append(true).open(&path)?;
+        if file.metadata()?.len() == 0 {
+            sync_name(&path)?;
+        }
+        if std::mem::replace(&mut self.is_torn, true) {
+            file.write_all(b"\n")?;
+        }
+        write_lines(&file, lines.iter())?;
+        self.is_torn = false;
+        Ok(())
+    }
+
+    /// Replaces the file by these lines.
+    pub(super) fn rewrite<T: Serialize>(&self, lines: impl Iterator<Item = T>) -> io::Result<()> {
+        let path = self.dir.join(FILE);
+        let new = path.with_extension("new");
+        write_lines(&File::create(&new)?, lines)?;
+        fs::rename(&new, &path)?;
+        sync_name(&path)
+    }
+
+    /// Has the next write begin a new line.
+    pub(super) fn note_torn(&mut self) {
+        self.is_torn = true;
+    }
+}
+
+fn write_lines<T: Serialize>(file: &File, lines: impl Iterator<Item = T>) -> io::Result<()> {
+    let mut writer = BufWriter::new(file);
+    for line in lines {
+        serde_json::to_writer(&mut writer, &line)?;
+        writer.write_all(b"\n")?;
+    }
+    writer.flush()?;
+    file.sync_data()
+}

@@ -1,0 +1,73 @@
+//! What a registry has to know of a manifest.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{AnyDigest, Key, Link};
+use crate::oci::is_foreign;
+
+/// The parts of a manifest or an index that concern a registry.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Outline {
+    /// The media type that it gives itself.
+    pub media_type: Option<String>,
+    /// The manifest that it refers to.
+    pub subject: Option<Child>,
+    artifact_type: Option<String>,
+    annotations: Option<BTreeMap<String, String>>,
+    manifests: Option<Vec<Child>>,
+    config: Option<Child>,
+    layers: Option<Vec<Child>>,
+}
+
+/// A descriptor in a manifest.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Child {
+    /// The type of its bytes.
+    #[serde(default)]
+    pub media_type: String,
+    /// The hash of its bytes.
+    pub digest: AnyDigest,
+}
+
+impl Outline {
+    /// Reads a manifest or an index. The error says why the bytes are none.
+    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let outline: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        if outline.manifests.is_none() && outline.config.is_none() {
+            return Err("it has neither manifests nor a config".to_owned());
+        }
+        Ok(outline)
+    }
+
+    /// Lists what a repository needs for it, each with its key there. Foreign layers stay with their publisher.
+    pub fn children(&self) -> impl Iterator<Item = (Key, &Child)> {
+        let manifests =
+            self.manifests.iter().flatten().map(|child| (Key::Manifest(child.digest.clone()), child));
+        let layers = self.layers.iter().flatten().filter(|layer| !is_foreign(&layer.media_type));
+        manifests
+            .chain(self.config.iter().chain(layers).map(|child| (Key::Blob(child.digest.clone()), child)))
+    }
+
+    /// Returns the type of the artifact. An image without one has that of its configuration.
+    pub fn artifact_type(&self) -> Option<&str> {
+        let own = self.artifact_type.as_deref().filter(|own| !own.is_empty());
+        own.or(self.config.as_ref().map(|config| &*config.media_type))
+    }
+
+    /// Returns its entry in a list of referrers.
+    pub fn as_referrer(&self, link: &Link, size: usize) -> Value {
+        let mut entry = json!({"mediaType": link.media_type, "digest": link.digest, "size": size});
+        if let Some(artifact_type) = self.artifact_type() {
+            entry["artifactType"] = json!(artifact_type);
+        }
+        if let Some(annotations) = &self.annotations {
+            entry["annotations"] = json!(annotations);
+        }
+        entry
+    }
+}

@@ -1,0 +1,142 @@
+//! The images that releases name, read as repositories.
+//!
+//! An image `docker.io/library/nginx:1.27` stands in the repository `docker.io/library/nginx` of its namespace. An image
+//! that a release took from a hub's own registry also keeps the name that it has there. A repository has exactly the tags
+//! of these images, their signatures, and what their manifests name.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::{AnyDigest, Key, Link, Name, Outline, Repository};
+use crate::BlobId;
+use crate::blobs::{BlobError, Blobs};
+use crate::oci::{MANIFESTS, Reference};
+use crate::plan::{Holding, Trust};
+
+/// The repositories of one plan.
+#[derive(Debug)]
+pub struct Released {
+    holdings: Arc<Vec<Holding>>,
+    /// The images of each repository, the most needed first, each with its tag.
+    images: BTreeMap<Name, Vec<(Option<String>, Link)>>,
+    /// The repositories that clients have asked for.
+    walked: Mutex<BTreeMap<Name, Arc<Walked>>>,
+}
+
+#[derive(Debug, Default)]
+struct Walked(BTreeMap<Key, Link>);
+
+impl Released {
+    /// Lists the images of a plan. It reads no manifest yet.
+    pub fn of(holdings: Arc<Vec<Holding>>) -> Self {
+        let mut images: BTreeMap<Name, Vec<_>> = BTreeMap::new();
+        for release in
+            holdings.iter().filter(|holding| holding.trust != Trust::Lacking).map(|holding| &holding.release)
+        {
+            let namespace = &release.version.namespace;
+            for artifact in release.artifacts.iter().filter(|artifact| artifact.descriptor.is_manifest()) {
+                let Some(reference) = artifact.url.as_ref().and_then(|url| url.parse::<Reference>().ok())
+                else {
+                    continue;
+                };
+                let (digest, media_type) =
+                    (artifact.descriptor.digest, Some(artifact.descriptor.media_type.clone()));
+                let link = Link { media_type, ..Link::to_blob(digest.into(), digest) };
+                for name in names_of(namespace, &reference) {
+                    images.entry(name).or_default().push((reference.tag.clone(), link.clone()));
+                }
+            }
+        }
+        Self { holdings, images, walked: Mutex::default() }
+    }
+
+    /// Returns whether these are the repositories of a plan.
+    pub fn is_of(&self, holdings: &Arc<Vec<Holding>>) -> bool {
+        Arc::ptr_eq(&self.holdings, holdings)
+    }
+
+    /// Returns whether a release names an image of a repository.
+    pub fn has(&self, name: &Name) -> bool {
+        self.images.contains_key(name)
+    }
+
+    /// Returns a repository. The first call for it reads its manifests from the disk.
+    pub fn find(&self, name: &Name, blobs: &Blobs, now_ms: u64) -> Result<Arc<dyn Repository>, BlobError> {
+        let mut all = self.walked.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(walked) = all.get(name) {
+            return Ok(walked.clone());
+        }
+        let mut walked = Walked::default();
+        for (tag, link) in self.images.get(name).into_iter().flatten() {
+            if let Some(tag) = tag {
+                walked.0.entry(Key::Tag(tag.clone())).or_insert_with(|| link.clone());
+            }
+            walked.walk(link.clone(), (&name.namespace, blobs), now_ms)?;
+        }
+        let walked = Arc::new(walked);
+        if self.has(name) {
+            all.insert(name.clone(), Arc::clone(&walked));
+        }
+        Ok(walked)
+    }
+}
+
+/// Returns the repositories of an image: the one of a mirror, and the one of a push if its name has the namespace.
+pub fn names_of(namespace: &str, image: &Reference) -> impl Iterator<Item = Name> {
+    let mirrored = format!("{}/{}", folder_of(&image.registry), image.repository);
+    let pushed = image.repository.strip_prefix(&format!("{namespace}/")).map(str::to_owned);
+    [mirrored].into_iter().chain(pushed).map(|path| Name { namespace: namespace.to_owned(), path })
+}
+
+/// Returns the folder of a registry's images. A name of a repository has no colon, so `_` stands before a port.
+pub fn folder_of(registry: &str) -> String {
+    registry.to_lowercase().replace(['[', ']'], "").replace(':', "_")
+}
+
+impl Walked {
+    /// Adds a manifest and all below it, as far as the store holds the manifests.
+    fn walk(&mut self, top: Link, (namespace, blobs): (&str, &Blobs), now_ms: u64) -> Result<(), BlobError> {
+        let mut open = vec![top];
+        while let Some(mut link) = open.pop() {
+            let key = Key::Manifest(link.digest.clone());
+            let Some(id) = BlobId::new(namespace, link.stored).filter(|_| !self.0.contains_key(&key)) else {
+                continue;
+            };
+            let outline = match blobs.read_manifest(&id, now_ms) {
+                Ok(bytes) => Outline::parse(&bytes).ok(),
+                Err(BlobError::Missing | BlobError::Wrong(_)) => None,
+                Err(error) => return Err(error),
+            };
+            for (key, child) in outline.iter().flat_map(Outline::children) {
+                let Some(stored) = child.digest.sha256() else { continue };
+                link.children.push(stored);
+                let below = Link::to_blob(child.digest.clone(), stored);
+                if MANIFESTS.contains(&&*child.media_type) {
+                    open.push(Link { media_type: Some(child.media_type.clone()), ..below });
+                } else if matches!(key, Key::Blob(_)) {
+                    self.0.insert(key, below);
+                }
+            }
+            link.subject = outline.and_then(|outline| outline.subject).map(|subject| subject.digest);
+            self.0.insert(key, link);
+        }
+        Ok(())
+    }
+}
+
+impl Repository for Walked {
+    fn link(&self, key: &Key) -> Option<Link> {
+        self.0.get(key).cloned()
+    }
+
+    fn tags(&self) -> Vec<String> {
+        self.0
+            .keys()
+            .map_while(|key| if let Key::Tag(tag) = key { Some(tag.clone()) } else { None })
+            .collect()
+    }
+
+    fn referrers(&self, subject: &AnyDigest) -> Vec<Link> {
+        self.0.values().filter(|link| link.subject.as_ref() == Some(subject)).cloned().collect()
+    }
+}

@@ -1,0 +1,53 @@
+//! Patterns of tags, and the tags that cosign uses.
+
+use crate::Digest;
+
+/// Returns whether one of some patterns matches the tag of an image. Commas stand between them, and `*` for any text.
+pub fn is_chosen(patterns: &str, tag: &str) -> bool {
+    let is_of_signature = tag.strip_prefix("sha256-").is_some_and(|rest| rest.len() >= 64);
+    !is_of_signature && patterns.split(',').any(|pattern| matches(pattern.trim(), tag))
+}
+
+/// Returns the tags for an image's signatures, for its attestations, and for an index of its referrers.
+pub fn beside(image: Digest) -> [String; 3] {
+    [".sig", ".att", ""].map(|end| format!("sha256-{}{end}", image.hex()))
+}
+
+fn matches(pattern: &str, tag: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else { return pattern == tag };
+    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = tag.strip_prefix(start).and_then(|tag| tag.strip_suffix(end));
+    inner
+        .and_then(|inner| middle.split('*').try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
+        .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn by_definition(pattern: &str, tag: &str) -> bool {
+        match pattern.chars().next() {
+            None => tag.is_empty(),
+            Some('*') => (0..=tag.len()).any(|at| by_definition(&pattern[1..], &tag[at..])),
+            Some(first) => tag.starts_with(first) && by_definition(&pattern[1..], &tag[1..]),
+        }
+    }
+
+    fn all_words(letters: &str, length: usize) -> Vec<String> {
+        let Some(shorter) = length.checked_sub(1) else { return vec![String::new()] };
+        let longer = |word: String| letters.chars().map(move |letter| format!("{letter}{word}"));
+        all_words(letters, shorter).into_iter().flat_map(longer).chain([String::new()]).collect()
+    }
+
+    #[test]
+    fn all_short_patterns_match_as_their_definition_says() {
+        for pattern in all_words("1.*", 5) {
+            for tag in all_words("1.", 5) {
+                assert_eq!(is_chosen(&pattern, &tag), by_definition(&pattern, &tag), "{pattern} {tag}");
+            }
+        }
+        assert!(is_chosen("2.*, 1.*", "1.0"));
+        assert!(!beside(Digest::of(b"")).iter().any(|tag| is_chosen("*", tag)));
+    }
+}

@@ -1,0 +1,227 @@
+//! Makes the releases that the `releaseFrom` of apps asks for.
+//!
+//! Only the hub that took a tag makes its release. That hub holds the blobs, and no two hubs race.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_content::oci::{Descriptor, Reference};
+use driftless_content::registry::{Key, Link, Name, names_of, tags};
+use driftless_content::release::{Artifact, Release};
+use driftless_content::signatures::{Keys, Verdict};
+use driftless_content::{BlobId, Content, on_disk};
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write};
+use driftless_core::store::StoreError;
+use driftless_fleet::clock::now_ms;
+use driftless_fleet::follower::Follower;
+use driftless_fleet::hubs::content::moved_tag;
+use driftless_format::import::name_suffix;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::RETRY;
+use crate::Runtime;
+
+/// Shortest pause between two looks. A longer look is followed by four times its length.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The `releaseFrom` of one app.
+struct Policy {
+    app: Document,
+    image: Reference,
+    patterns: String,
+    keys: Option<Keys>,
+    /// The releases that the app has.
+    released: BTreeSet<Document>,
+}
+
+type Policies = BTreeMap<Document, Arc<Policy>>;
+
+/// Runs until the hub stops.
+pub(crate) async fn follow(runtime: Runtime) {
+    let (mut positions, mut pushes) = (runtime.positions(), runtime.content().repositories.last());
+    let mut blobs = runtime.content().blobs.changes();
+    let (mut follower, mut policies) = (Follower::default(), Policies::new());
+    let mut obstacles = BTreeMap::new();
+    loop {
+        let begun = Instant::now();
+        positions.mark_unchanged();
+        let mut is_due = pushes.borrow_and_update().has_changed() | blobs.borrow_and_update().has_changed();
+        let (mut next, mut read) = (follower, policies.clone());
+        let looked = runtime.owner.read_async(move |node| {
+            update(&node.replica, &mut next, &mut read).map(|has_changed| (has_changed, next, read))
+        });
+        match looked.await {
+            Ok(Ok((has_changed, next, read))) => {
+                (is_due, follower, policies) = (is_due | has_changed, next, read)
+            }
+            Ok(Err(error)) => tracing::warn!(%error, "the hub cannot read which releases to make"),
+            Err(_) => return,
+        }
+        if is_due && !policies.is_empty() {
+            let before = std::mem::replace(&mut obstacles, make_releases(&runtime, policies.clone()).await);
+            for (image, why) in obstacles.iter().filter(|(image, why)| before.get(*image) != Some(why)) {
+                tracing::warn!(image, why, "the hub makes no release of a tag");
+            }
+        }
+        sleep((begun.elapsed() * 4).clamp(PAUSE, RETRY)).await;
+        tokio::select! {
+            grown = positions.changed() => if grown.is_err() { return },
+            Ok(()) = pushes.changed() => pushes.mark_changed(),
+            Ok(()) = blobs.changed() => blobs.mark_changed(),
+        }
+    }
+}
+
+/// Reads the policies of the apps that have changed, or whose releases have. Returns whether there was such a policy.
+fn update(replica: &Replica, follower: &mut Follower, policies: &mut Policies) -> Result<bool, StoreError> {
+    let app_of = |document: &Document| match document.kind() {
+        Kind::App => Some(document.clone()),
+        Kind::Release => Document::new(Kind::App, document.namespace(), document.owner()?).ok(),
+        _ => None,
+    };
+    let apps: BTreeSet<Document> = match follower.look(replica).documents {
+        Some(changed) => changed.filter_map(app_of).collect(),
+        None => replica
+            .names(Kind::App, None, &LabelSelector::new())
+            .into_iter()
+            .chain(policies.keys().cloned())
+            .collect(),
+    };
+    policies.retain(|app, _| !apps.contains(app));
+    let unchanged = policies.len();
+    replica.get_each(&Vec::from_iter(apps), &mut |app| {
+        policies.extend(
+            Policy::of(replica, &app.document, &app.resource)
+                .map(|found| (app.document.clone(), Arc::new(found))),
+        );
+        Ok(())
+    })?;
+    Ok(policies.len() > unchanged)
+}
+
+/// Makes the missing releases. Returns the images that get none, each with the reason.
+async fn make_releases(runtime: &Runtime, policies: Policies) -> BTreeMap<String, String> {
+    let own = runtime.clone();
+    let wanted = on_disk(move || {
+        let hub = own.identity().display_name();
+        policies.values().flat_map(|policy| policy.wanted(own.content(), &hub)).collect::<Vec<_>>()
+    });
+    let mut obstacles = BTreeMap::new();
+    for (image, wanted) in wanted.await {
+        let by = runtime.identity().principal().to_string();
+        let made = match wanted {
+            Ok(wanted) => runtime.owner.write_async(move |node| write(&mut node.replica, wanted, &by)).await,
+            Err(why) => Ok(Err(why)),
+        };
+        // The owner reports why it stops.
+        if let Ok(Err(why)) = made {
+            obstacles.insert(image, why);
+        }
+    }
+    obstacles
+}
+
+/// A release to make.
+struct Wanted {
+    document: Document,
+    release: Release,
+    spec: Value,
+}
+
+fn write(replica: &mut Replica, wanted: Wanted, by: &str) -> Result<(), String> {
+    if replica.get(&wanted.document).map_err(|error| error.to_string())?.is_some() {
+        return Ok(());
+    }
+    if let Some(why) = moved_tag(replica, &wanted.release).map_err(|error| error.to_string())? {
+        return Err(why);
+    }
+    let write = Write::new(wanted.document, ChangeRequest::Put(json!({"spec": wanted.spec})), by, now_ms());
+    replica
+        .write(write.because("releaseFrom of the app names its tag"))
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+impl Policy {
+    fn of(replica: &Replica, app: &Document, resource: &Value) -> Option<Self> {
+        let from = &resource["spec"]["releaseFrom"];
+        let image = from["image"].as_str()?.parse();
+        let image =
+            image.inspect_err(|error| tracing::warn!(%app, %error, "releaseFrom has no effect")).ok()?;
+        let all = replica.names(Kind::Release, Some(app.namespace()), &LabelSelector::new());
+        Some(Self {
+            app: app.clone(),
+            image,
+            patterns: from["tags"].as_str().unwrap_or("*").to_owned(),
+            keys: Keys::of(resource),
+            released: all.into_iter().filter(|release| release.owner() == Some(app.name())).collect(),
+        })
+    }
+
+    /// Returns each image of this hub that lacks its release, with that release or the reason why there is none.
+    fn wanted(&self, content: &Content, hub: &str) -> Vec<(String, Result<Wanted, String>)> {
+        let mut wanted = vec![];
+        for repository in names_of(self.app.namespace(), &self.image) {
+            for (tag, link) in content.repositories.tags_taken_by(&repository, hub) {
+                let name = format!("{}.{}", self.app.name(), name_suffix(&tag));
+                let document = Document::new(Kind::Release, self.app.namespace(), &name)
+                    .map_err(|error| error.to_string());
+                if tags::is_chosen(&self.patterns, &tag)
+                    && !document.as_ref().is_ok_and(|found| self.released.contains(found))
+                {
+                    let release = document
+                        .and_then(|document| self.release(content, (&repository, &tag, link), document));
+                    wanted.push((self.url(Some(&tag), None), release));
+                }
+            }
+        }
+        wanted
+    }
+
+    fn release(
+        &self,
+        content: &Content,
+        (repository, tag, link): (&Name, &str, Link),
+        document: Document,
+    ) -> Result<Wanted, String> {
+        let image = link.digest.sha256().ok_or("a release needs a digest of SHA-256")?;
+        let artifact = |url: String, link: Link| {
+            let size = BlobId::new(self.app.namespace(), link.stored).and_then(|id| content.blobs.size(&id));
+            let descriptor =
+                Descriptor { media_type: link.media_type.unwrap_or_default(), digest: link.stored, size };
+            Artifact {
+                url: Some(url),
+                subject: Some(image).filter(|image| *image != link.stored),
+                ..descriptor.into()
+            }
+        };
+        let referrers = content.repositories.find(repository).map(|found| found.referrers(&link.digest));
+        let mut artifacts = vec![artifact(self.url(Some(tag), None), link)];
+        for link in referrers.into_iter().flatten() {
+            artifacts.push(artifact(self.url(None, Some(&link)), link));
+        }
+        for tag in tags::beside(image) {
+            let link = content.repositories.link(repository, &Key::Tag(tag.clone()));
+            artifacts.extend(link.map(|link| artifact(self.url(Some(&tag), None), link)));
+        }
+        let spec = json!({"app": self.app.name(), "version": tag, "digest": image, "artifacts": artifacts});
+        let metadata = json!({"name": document.name(), "namespace": document.namespace()});
+        let release =
+            Release::read(&json!({"metadata": metadata, "spec": spec})).ok_or("it gives no valid release")?;
+        // A release never gets further artifacts, so it has to wait for its signature.
+        match self.keys.as_ref().map(|keys| keys.check(&release, &content.blobs, now_ms())) {
+            None | Some(Ok(Verdict::Signed)) => Ok(Wanted { document, release, spec }),
+            Some(Ok(Verdict::Open)) => Err("the hub is still fetching its signatures".to_owned()),
+            Some(Ok(Verdict::Refused(why))) => Err(why),
+            Some(Err(error)) => Err(error.to_string()),
+        }
+    }
+
+    fn url(&self, tag: Option<&str>, link: Option<&Link>) -> String {
+        Reference { tag: tag.map(str::to_owned), digest: link.map(|link| link.stored), ..self.image.clone() }
+            .to_string()
+    }
+}

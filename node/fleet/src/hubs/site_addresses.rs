@@ -1,0 +1,98 @@
+//! The addresses under which the machines of a site reach its edges. Certificates of the edges name them.
+//!
+//! They stand in an annotation, which hubs of the first release accept too.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use driftless_core::name::{Document, Kind, is_label};
+use driftless_core::replica::{LabelSelector, Replica};
+use driftless_core::store::StoreError;
+use serde_json::Value;
+
+/// Annotation of a `Site`: host names and IP addresses, with commas between them.
+pub const ADDRESSES: &str = "driftless.dev/addresses";
+/// Most addresses of one site.
+const ADDRESSES_MAX: usize = 32;
+/// Longest host name, in bytes.
+const NAME_BYTES_MAX: usize = 253;
+
+/// Reads the annotation of a site, in its order. The error says why it cannot be used.
+pub fn parse(site: &Value) -> Result<Vec<String>, String> {
+    let text = site["metadata"]["annotations"][ADDRESSES].as_str().unwrap_or_default();
+    let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
+    let addresses = words.map(address).collect::<Result<Vec<_>, _>>()?;
+    if addresses.len() > ADDRESSES_MAX {
+        Err(format!("a site has {ADDRESSES_MAX} addresses at most"))
+    } else {
+        Ok(addresses)
+    }
+}
+
+/// Returns the addresses that the certificates of a site's edges may name.
+///
+/// The hosts of hubs are none of them. Otherwise an operator of one namespace could let an edge pose as a hub.
+pub fn certified(replica: &Replica, namespace: &str, site: &str) -> Result<BTreeSet<String>, StoreError> {
+    let site = Document::new(Kind::Site, namespace, site).ok().map_or(Ok(None), |site| replica.get(&site))?;
+    let mut addresses =
+        BTreeSet::from_iter(site.and_then(|site| parse(&site.resource).ok()).unwrap_or_default());
+    if addresses.is_empty() {
+        return Ok(addresses);
+    }
+    for hub in replica.list(Kind::HubStatus, None, &LabelSelector::new())? {
+        let listed = hub.resource["spec"]["addresses"].as_array().into_iter().flatten();
+        let hosts = listed.filter_map(|listed| Some(listed.as_str()?.rsplit_once(':')?.0));
+        for host in hosts.chain([hub.document.name()]).filter_map(|host| address(host).ok()) {
+            addresses.remove(&host);
+        }
+    }
+    Ok(addresses)
+}
+
+/// Returns an address in its one spelling.
+fn address(word: &str) -> Result<String, String> {
+    let name = word.trim_end_matches('.').to_lowercase();
+    let ip = word.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+    let ends_with_number =
+        name.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+    let is_name = name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label) && !ends_with_number;
+    match ip {
+        Some(ip) if ip.is_loopback() || ip.is_unspecified() => {
+            Err(format!("{word:?} is no address for other machines"))
+        }
+        Some(ip) => Ok(ip.to_string()),
+        None if name == "localhost" || name.ends_with(".invalid") => {
+            Err(format!("{word:?} is no address for other machines"))
+        }
+        None if is_name => Ok(name),
+        None => Err(format!("{word:?} is neither a host name nor an IP address; leave the port out")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_address_has_one_spelling() {
+        let parsed = |text: &str| parse(&json!({"metadata": {"annotations": {ADDRESSES: text}}}));
+        let expected = ["edge.store-17.example", "10.0.17.2", "fd00::1", "10.0.0.1"].map(str::to_owned);
+        assert_eq!(
+            parsed("Edge.Store-17.example., 10.0.17.2,\n[FD00:0::1] ::ffff:10.0.0.1,"),
+            Ok(expected.into())
+        );
+        for wrong in [
+            "edge:7421",
+            "*.example",
+            "10.0.17",
+            "127.0.0.1",
+            "localhost",
+            "n1.a.b.edge.driftless.invalid",
+            "köln",
+        ] {
+            assert!(parsed(wrong).is_err(), "{wrong}");
+        }
+    }
+}

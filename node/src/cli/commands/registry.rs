@@ -1,0 +1,166 @@
+//! `registry` tells container runtimes how to pull from a node, and mirrors other registries at a hub.
+
+mod mirror;
+mod settings;
+
+use std::collections::BTreeSet;
+
+use clap::{Args, Subcommand};
+use driftless_content::oci::{DEFAULT_REGISTRY, Reference};
+use driftless_core::name::{Kind, is_label};
+use driftless_fleet::hubs::site_addresses::{self, ADDRESSES};
+use driftless_format::time::{parse_duration, rfc3339};
+use serde_json::json;
+
+use self::settings::{Client, Settings};
+use super::access::token::from_file;
+use crate::cli::arguments::Global;
+use crate::cli::client::context::Session;
+use crate::cli::client::kubeconfig;
+use crate::cli::client::query::Query;
+use crate::cli::client::resource_names::Resource;
+use crate::cli::failure::Failure;
+use crate::cli::output::note::note;
+use crate::cli::output::print;
+
+/// The port of an API by default.
+const API_PORT: u16 = 7421;
+
+/// Let containerd, k3s, Podman and Docker pull from a node, and mirror other registries
+///
+/// Every node is a container registry on the port of its API. An edge serves the images that its releases name. A hub
+/// also takes pushes, to HOST:PORT/NAMESPACE/NAME.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+Examples:
+  driftless registry settings k3s --site store-17 > settings.sh
+  driftless registry settings containerd --address edge.store-17.example:7421 --token @pull.token
+  driftless registry settings docker --token @ci.token > config.json
+  driftless registry mirror docker.io/library/nginx --tags '1.*' --every 1h")]
+pub enum Registry {
+    /// Print a shell script that points a client at a node; for Docker, print its config.json
+    ///
+    /// Run the script as root on each machine that pulls. It writes the fleet's certificate and a credential, and turns
+    /// the way to other registries off. The variable ROOT names another root directory for its files.
+    Settings(SettingsFor),
+    Mirror(mirror::Mirror),
+}
+
+/// The client, and the node that it pulls from.
+#[derive(Debug, Args)]
+pub struct SettingsFor {
+    /// The client; Helm, oras and skopeo read the file of docker too
+    #[arg(value_enum)]
+    pub client: Client,
+    /// Pull from the first address of this site, at port 7421
+    #[arg(long, value_name = "NAME")]
+    pub site: Option<String>,
+    /// Pull from this address [default: the node that the command talks to]
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "site")]
+    pub address: Option<String>,
+    /// An access token for the client [default: a new one that may only read the namespace; a hub makes it]
+    #[arg(long, value_name = "@FILE")]
+    pub token: Option<String>,
+    /// The lifetime of a new token
+    #[arg(long, value_name = "DURATION", default_value = "365d", conflicts_with = "token")]
+    pub ttl: String,
+}
+
+impl Registry {
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+        let session = Session::open(global)?;
+        let asked = match self {
+            Self::Settings(asked) => asked,
+            Self::Mirror(mirror) => return mirror.run(&session).await,
+        };
+        let (access, _) = kubeconfig::credentials(
+            kubeconfig::in_use(global)?,
+            global.context.as_deref(),
+            global.server.as_deref(),
+        )?;
+        let address = match (&asked.site, &asked.address) {
+            (Some(site), _) => address_of(&session, site).await?,
+            (None, address) => address
+                .as_ref()
+                .unwrap_or(&access.server)
+                .trim_start_matches("https://")
+                .trim_end_matches('/')
+                .to_owned(),
+        };
+        // The script and the files have these words without any quoting.
+        let is_plain = |text: &str, more: &str| {
+            !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
+        };
+        if !is_plain(&address, ".-:[]") || !is_label(&session.namespace) {
+            return Err(Failure::Usage(format!(
+                "{address:?} is no HOST:PORT, or {:?} is no namespace",
+                session.namespace
+            )));
+        }
+        let registries =
+            if asked.client == Client::Podman { registries(&session).await? } else { BTreeSet::new() };
+        let token = match &asked.token {
+            Some(token) => from_file(token)?,
+            None => asked.new_token(&session).await?,
+        };
+        if !is_plain(&token, ":-_=.+/") {
+            return Err(Failure::Usage("--token: this is no access token".to_owned()));
+        }
+        if asked.client == Client::Docker {
+            note(&format!(
+                "Docker also needs identity/root.pem of any node, as /etc/docker/certs.d/{address}/ca.crt."
+            ));
+        }
+        let settings =
+            Settings { address, namespace: session.namespace, token, authority: access.ca_pem, registries };
+        print::out(&settings.text_for(asked.client))
+    }
+}
+
+impl SettingsFor {
+    async fn new_token(&self, session: &Session) -> Result<String, Failure> {
+        let ttl_ms = parse_duration(&self.ttl)
+            .ok_or_else(|| Failure::Usage(format!("--ttl: {:?} is no duration such as 90d", self.ttl)))?;
+        let user = format!("pull-{}", self.site.as_ref().unwrap_or(&session.namespace));
+        let request = json!({"user": user, "roles": [format!("viewer@{}", session.namespace)], "ttlSeconds": ttl_ms / 1_000});
+        let answer = session.post(&Query::new("/v1/tokens"), &request).await.inspect_err(|_| {
+            note("The client needs an access token. Run this at a hub as an administrator, or give one with --token.");
+        })?;
+        let until = answer["expires"]
+            .as_u64()
+            .map_or("an unknown time".to_owned(), |seconds| rfc3339(seconds.saturating_mul(1_000)));
+        note(&format!("The settings have a token of {user}, valid until {until}."));
+        answer["token"]
+            .as_str()
+            .map(str::to_owned)
+            .ok_or_else(|| Failure::answer("token create", "it has no token"))
+    }
+}
+
+/// Returns the first address of a site, with the port of an API.
+async fn address_of(session: &Session, site: &str) -> Result<String, Failure> {
+    let found =
+        session.get(&Resource::of_kind(Kind::Site).path(Some(&session.namespace), Some(site))).await?;
+    match site_addresses::parse(&found).map_err(Failure::Refused)?.first() {
+        Some(host) if host.contains(':') => Ok(format!("[{host}]:{API_PORT}")),
+        Some(host) => Ok(format!("{host}:{API_PORT}")),
+        None => Err(Failure::Refused(format!(
+            "site/{site} has no address: give it one with `driftless annotate site/{site} {ADDRESSES}=HOST`"
+        ))),
+    }
+}
+
+/// Returns the registries from which the namespace's releases have images, and Docker's.
+async fn registries(session: &Session) -> Result<BTreeSet<String>, Failure> {
+    let releases =
+        session.list(&Resource::of_kind(Kind::Release).path(Some(&session.namespace), None), false).await?;
+    let releases = releases["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(driftless_content::release::Release::read);
+    let of_release = |release: driftless_content::release::Release| -> Vec<String> {
+        release.images().filter_map(|(url, _)| Some(url.parse::<Reference>().ok()?.registry)).collect()
+    };
+    Ok(releases.flat_map(of_release).chain([DEFAULT_REGISTRY.to_owned()]).collect())
+}

@@ -1,0 +1,287 @@
+//! `registry mirror` copies the tags of an upstream repository to a hub.
+//!
+//! It is a client of both. So the hub needs no way out and no login, and serves the same whatever the upstream does.
+
+use std::collections::BTreeSet;
+use std::io::Read as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, MANIFESTS, Manifest, Platforms, Reference};
+use driftless_content::registry::{folder_of, tags};
+use driftless_content::{Digest, on_disk};
+use driftless_format::size::{human_size, parse_size};
+use driftless_format::time::{human_duration, parse_duration};
+use indicatif::ProgressBar;
+use serde_json::json;
+
+use crate::cli::client::context::Session;
+use crate::cli::client::query::Query;
+use crate::cli::client::{Ask, ClientError};
+use crate::cli::commands::catalog::images::{Bytes, Images as _, pass};
+use crate::cli::commands::catalog::registry::Registry;
+use crate::cli::failure::Failure;
+use crate::cli::output::note::note;
+use crate::cli::output::print;
+
+/// Most manifests of one tag, with its signatures.
+const MANIFESTS_MAX: usize = 1_024;
+/// Most indexes above each other.
+const DEPTH_MAX: usize = 8;
+/// Tags that may fail in a row before a round ends. The upstream or the hub is then probably away.
+const FAILURES_MAX: usize = 5;
+/// Longest pause that an upstream may ask for.
+const PAUSE_MAX: Duration = Duration::from_secs(86_400);
+
+/// Copy the tags of a repository to a hub, with their signatures, once or on a schedule
+///
+/// The hub serves them as NAMESPACE/REGISTRY/REPOSITORY, also while the upstream is away. A tag changes at the hub only
+/// when all of its image is there. The command deletes nothing. At a rate limit it stops asking.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  driftless registry mirror docker.io/library/nginx --tags '1.*'
+  driftless registry mirror quay.io/shop/till --tags '*' --credentials login.json --every 15m")]
+pub struct Mirror {
+    /// The upstream's repository, without a tag
+    #[arg(value_name = "REPOSITORY")]
+    pub repository: String,
+    /// The tags: patterns with commas between them, in which * stands for any text
+    #[arg(long, value_name = "PATTERNS")]
+    pub tags: String,
+    /// Keep running, and look again after this time [default: look once]
+    #[arg(long, value_name = "DURATION", value_parser = interval)]
+    pub every: Option<Duration>,
+    /// The upstream's login, in a file as `docker login` writes it [default: those of Docker, Podman and Helm]
+    #[arg(long, value_name = "FILE")]
+    pub credentials: Option<PathBuf>,
+    /// The most that one tag may add, with all its platforms
+    #[arg(long, value_name = "SIZE", default_value = "20GB", value_parser = size)]
+    pub max_size: u64,
+    /// Read the upstream without TLS; one on this machine may always lack it
+    #[arg(long)]
+    pub plain_http: bool,
+}
+
+/// One look at the upstream.
+struct Round<'a> {
+    mirror: &'a Mirror,
+    session: &'a Session,
+    upstream: Arc<Registry>,
+    /// The path of the repository at the hub.
+    at_hub: String,
+    /// What the present tag has taken so far.
+    bytes: u64,
+    manifests: usize,
+}
+
+impl Mirror {
+    pub(super) async fn run(&self, session: &Session) -> Result<(), Failure> {
+        let reference: Reference =
+            self.repository.parse().map_err(|error| Failure::Usage(format!("{error}")))?;
+        if self.repository.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) {
+            return Err(Failure::Usage("name the repository alone, and its tags with --tags".to_owned()));
+        }
+        if let Some(path) = &self.credentials {
+            std::fs::File::open(path)
+                .map_err(|error| Failure::io("read", path.display().to_string(), error))?;
+        }
+        let namespace = Query::new("/v2").segment(&session.namespace);
+        let at_hub =
+            format!("{}/{}/{}", namespace.as_str(), folder_of(&reference.registry), reference.repository);
+        loop {
+            let (reference, is_plain) = (reference.clone(), self.plain_http);
+            let upstream = on_disk(move || Registry::of(&reference, is_plain)).await?;
+            let upstream = Arc::new(upstream.with_logins(self.credentials.clone()));
+            let mut round =
+                Round { mirror: self, session, upstream, at_hub: at_hub.clone(), bytes: 0, manifests: 0 };
+            let outcome = round.run().await;
+            let pause = round.upstream.pause().map(|pause| pause.min(PAUSE_MAX));
+            if let Some(pause) = pause {
+                note(&format!("The upstream wants a pause of {}.", human_duration(pause.as_millis() as u64)));
+            }
+            let Some(every) = self.every else { return outcome };
+            match outcome {
+                Ok(()) => {}
+                Err(Failure::ReaderGone) => return Err(Failure::ReaderGone),
+                Err(failure) => note(&format!("Warning: {}", failure.causes())),
+            }
+            tokio::time::sleep(every.max(pause.unwrap_or_default())).await;
+        }
+    }
+}
+
+impl Round<'_> {
+    async fn run(&mut self) -> Result<(), Failure> {
+        // The hub checks the caller's right before the upstream counts anything.
+        self.session
+            .post(&Query::new("/v1/content").segment(&self.session.namespace), &json!({"digests": []}))
+            .await?;
+        let all = self.ask(Registry::tags).await?;
+        let chosen: Vec<&String> = all.iter().filter(|tag| tags::is_chosen(&self.mirror.tags, tag)).collect();
+        let repository = &self.mirror.repository;
+        if chosen.is_empty() {
+            return Err(Failure::Refused(format!(
+                "none of the {} tags of {repository} matches --tags",
+                all.len()
+            )));
+        }
+        let (mut good, mut failures) = (0, 0);
+        for tag in &chosen {
+            (self.bytes, self.manifests) = (0, 0);
+            match self.image(tag, &all).await {
+                Ok(has_changed) => {
+                    (good, failures) = (good + 1, 0);
+                    if has_changed {
+                        print::out(&format!("{repository}:{tag} copied: {}\n", human_size(self.bytes)))?;
+                    }
+                }
+                Err(failure) => {
+                    note(&format!("Warning: {repository}:{tag}: {}", failure.causes()));
+                    // A fault of the image itself must not keep later tags out for good.
+                    let is_of_hub =
+                        matches!(&failure, Failure::Client(ClientError::Refused(found)) if found.code >= 500);
+                    failures += usize::from(self.manifests == 0 || is_of_hub);
+                    if self.upstream.pause().is_some() || failures == FAILURES_MAX {
+                        break;
+                    }
+                }
+            }
+        }
+        let summary = format!("{good} of {} tags of {repository} are up to date", chosen.len());
+        if good == chosen.len() {
+            print::out(&format!("{summary}\n"))
+        } else {
+            Err(Failure::Refused(summary))
+        }
+    }
+
+    /// Copies an image, its signatures, and at last its tag. Returns whether the hub got anything.
+    async fn image(&mut self, tag: &str, all: &BTreeSet<String>) -> Result<bool, Failure> {
+        let image = self.resolve(tag).await?;
+        self.copy(image, 0).await?;
+        for referrer in
+            self.ask(move |upstream| upstream.listed_referrers(image)).await?.into_iter().flatten()
+        {
+            self.copy(referrer.digest, 0).await?;
+        }
+        for tag in tags::beside(image).iter().filter(|tag| all.contains(*tag)) {
+            let signatures = self.resolve(tag).await?;
+            self.copy(signatures, 0).await?;
+            self.set(tag, signatures).await?;
+        }
+        Ok(self.set(tag, image).await? || self.manifests > 0)
+    }
+
+    async fn resolve(&self, tag: &str) -> Result<Digest, Failure> {
+        let tag = tag.to_owned();
+        let found = self.ask(move |upstream| match upstream.digest_of(&tag)? {
+            Some(digest) => Ok(Some(digest)),
+            None => upstream.find(&tag).map(|found| found.map(|found| found.digest)),
+        });
+        found.await?.ok_or_else(|| Failure::Refused("the upstream lists a tag that it lacks".to_owned()))
+    }
+
+    /// Copies a manifest after all that it names. So a manifest at the hub is whole, and no round copies it again.
+    async fn copy(&mut self, digest: Digest, depth: usize) -> Result<(), Failure> {
+        let path = self.path("manifests", &digest.to_string());
+        if self.digest_at_hub(&path).await?.is_some() {
+            return Ok(());
+        }
+        self.manifests += 1;
+        let refused = |why: &str| Failure::Refused(format!("manifest {digest}: {why}"));
+        if self.manifests > MANIFESTS_MAX || depth > DEPTH_MAX {
+            return Err(refused("the image has too many manifests"));
+        }
+        let (media_type, bytes) = self.ask(move |upstream| manifest_of(upstream, digest)).await?;
+        let manifest = Manifest::parse(&bytes).map_err(|why| refused(&why))?;
+        for child in manifest.children(&Platforms::new()).cloned().collect::<Vec<_>>() {
+            if child.is_manifest() {
+                Box::pin(self.copy(child.digest, depth + 1)).await?;
+            } else if self.digest_at_hub(&self.path("blobs", &child.digest.to_string())).await?.is_none() {
+                let size = child.size.ok_or_else(|| refused("it names a blob without a size"))?;
+                self.blob(child, size).await?;
+            }
+        }
+        self.put(&path, &media_type, bytes).await
+    }
+
+    /// The hub checks the digest, and keeps nothing of a wrong blob.
+    async fn blob(&mut self, blob: Descriptor, size: u64) -> Result<(), Failure> {
+        self.bytes = self.bytes.saturating_add(size);
+        if self.bytes > self.mirror.max_size {
+            return Err(Failure::Refused(format!(
+                "it adds more than {}; see --max-size",
+                human_size(self.mirror.max_size)
+            )));
+        }
+        let (upstream, digest) = (Arc::clone(&self.upstream), blob.digest);
+        let path = self.path("blobs", "uploads/").with("digest", &digest.to_string());
+        let open = move || Ok(Box::new(upstream.open(&blob)?.take(size)) as Bytes);
+        pass(self.session, &path, digest, open, ProgressBar::hidden()).await
+    }
+
+    /// Points a tag at a manifest that the hub has. Returns whether that changed it.
+    async fn set(&self, tag: &str, digest: Digest) -> Result<bool, Failure> {
+        let path = self.path("manifests", tag);
+        if self.digest_at_hub(&path).await? == Some(digest) {
+            return Ok(false);
+        }
+        let source = self.path("manifests", &digest.to_string());
+        let head = self.session.client.answer(Ask::head(source.as_str())).await?;
+        let media_type = head.headers.get("content-type").and_then(|value| value.to_str().ok());
+        let text = self.session.client.text(Ask::get(source.as_str())).await?;
+        if Digest::of(text.as_bytes()) != digest {
+            return Err(Failure::Refused(format!("manifest {digest} is no UTF-8")));
+        }
+        self.put(&path, media_type.unwrap_or_default(), text.into_bytes()).await.map(|()| true)
+    }
+
+    async fn put(&self, path: &Query, media_type: &str, bytes: Vec<u8>) -> Result<(), Failure> {
+        let media_type = MANIFESTS.into_iter().find(|known| *known == media_type).unwrap_or_default();
+        Ok(self.session.client.json(Ask::put(path.as_str(), media_type, bytes)).await.map(drop)?)
+    }
+
+    async fn digest_at_hub(&self, path: &Query) -> Result<Option<Digest>, Failure> {
+        match self.session.client.answer(Ask::head(path.as_str())).await.map_err(Failure::from) {
+            Err(failure) if failure.is_not_found() => Ok(None),
+            answer => Ok(answer?
+                .headers
+                .get("docker-content-digest")
+                .and_then(|value| value.to_str().ok()?.parse().ok())),
+        }
+    }
+
+    async fn ask<T: Send + 'static>(&self, question: impl FnOnce(&Registry) -> T + Send + 'static) -> T {
+        let upstream = Arc::clone(&self.upstream);
+        on_disk(move || question(&upstream)).await
+    }
+
+    fn path(&self, what: &str, name: &str) -> Query {
+        let path = Query::new(&format!("{}/{what}/{name}", self.at_hub));
+        path.with_some("pushed", (what == "manifests").then_some("true"))
+    }
+}
+
+/// Returns the media type and the bytes of a manifest.
+fn manifest_of(upstream: &Registry, digest: Digest) -> Result<(String, Vec<u8>), Failure> {
+    let found = upstream.find(&digest.to_string())?;
+    let found = found.ok_or_else(|| Failure::Refused(format!("the upstream lacks the manifest {digest}")))?;
+    let mut bytes = vec![];
+    let read = upstream.open(&found)?.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes);
+    read.map_err(|error| Failure::io("read", format!("manifest {digest}"), error))?;
+    Ok((found.media_type, bytes))
+}
+
+fn interval(text: &str) -> Result<Duration, &'static str> {
+    parse_duration(text)
+        .filter(|ms| *ms >= 1_000)
+        .map(Duration::from_millis)
+        .ok_or("write 1s or more, as in 15m")
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    parse_size(text).ok_or("write a size, as in 500MB")
+}

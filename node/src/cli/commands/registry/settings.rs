@@ -1,0 +1,121 @@
+//! The files with which each client pulls from a node.
+//!
+//! None of them leaves a way to other registries. After a 404, a client would otherwise run whatever the tag stands for
+//! there.
+
+use std::collections::BTreeSet;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::ValueEnum;
+use driftless_content::registry::folder_of;
+use serde_json::json;
+
+/// The user name of Basic authentication. Nodes ignore it.
+const USER: &str = "driftless";
+
+/// A client of registries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Client {
+    /// containerd 1.6 or later, with config_path = "/etc/containerd/certs.d"
+    Containerd,
+    /// k3s
+    K3s,
+    /// Podman, Buildah and skopeo
+    Podman,
+    /// Docker's config.json
+    Docker,
+}
+
+/// What a client has to know. Address, namespace and token have no character that needs quoting.
+pub(super) struct Settings {
+    pub(super) address: String,
+    pub(super) namespace: String,
+    pub(super) token: String,
+    /// The fleet's certificate, in PEM.
+    pub(super) authority: String,
+    /// The registries whose images Podman gets from the node.
+    pub(super) registries: BTreeSet<String>,
+}
+
+impl Settings {
+    pub(super) fn text_for(&self, client: Client) -> String {
+        let files = match client {
+            Client::Containerd => self.containerd(),
+            Client::K3s => self.k3s(),
+            Client::Podman => self.podman(),
+            Client::Docker => {
+                return format!("{:#}\n", json!({"auths": {&self.address: {"auth": self.basic()}}}));
+            }
+        };
+        format!("#!/bin/sh\n# Lets this machine pull its images from {}.\nset -eu\n{files}", self.address)
+    }
+
+    /// `_default` holds for each registry without a folder of its own, and `server` takes the place of that registry.
+    fn containerd(&self) -> String {
+        let Self { address, namespace, .. } = self;
+        let hosts = format!(
+            "server = \"https://{address}/v2/{namespace}\"\noverride_path = true\ncapabilities = [\"pull\", \"resolve\"]\n\
+             ca = \"driftless.crt\"\n\n[header]\nAuthorization = \"Basic {}\"\n\n[host]\n",
+            self.basic()
+        );
+        self.certificate("/etc/containerd/certs.d/_default/driftless.crt")
+            + &file("/etc/containerd/certs.d/_default/hosts.toml", "600", &hosts)
+    }
+
+    fn k3s(&self) -> String {
+        let Self { address, namespace, token, .. } = self;
+        let certificate = "/etc/rancher/k3s/driftless.crt";
+        let registries = format!(
+            "mirrors:\n  \"*\":\n    endpoint: [\"https://{address}/v2/{namespace}\"]\nconfigs:\n  \"{address}\":\n    \
+             auth: {{username: {USER}, password: \"{token}\"}}\n    tls: {{ca_file: {certificate}}}\n"
+        );
+        let own = "private-registry: /etc/rancher/k3s/driftless-registries.yaml\ndisable-default-registry-endpoint: true\n";
+        [
+            self.certificate(certificate),
+            file("/etc/rancher/k3s/driftless-registries.yaml", "600", &registries),
+            file("/etc/rancher/k3s/config.yaml.d/50-driftless.yaml", "644", own),
+            "echo 'Restart k3s to use these settings.'\n".to_owned(),
+        ]
+        .concat()
+    }
+
+    /// A `location` replaces a registry. A mirror would only come before it.
+    fn podman(&self) -> String {
+        let Self { address, namespace, token, .. } = self;
+        let table = |registry: &String| {
+            format!(
+                "[[registry]]\nprefix = \"{registry}\"\nlocation = \"{address}/{namespace}/{}\"\n\n",
+                folder_of(registry)
+            )
+        };
+        let tables: String =
+            self.registries.iter().filter(|registry| *registry != address).map(table).collect();
+        let folder = format!("/etc/containers/certs.d/{address}");
+        // The client adds the login to those that the file has.
+        let login = format!(
+            "mkdir -p \"$HOME/.config/containers\"\n\
+             \"$(command -v podman || command -v skopeo)\" login --authfile \"$HOME/.config/containers/auth.json\" \\\n    \
+             --cert-dir \"${{ROOT:-}}{folder}\" --username {USER} --password-stdin '{address}' <<'END'\n{token}\nEND\n"
+        );
+        self.certificate(&format!("{folder}/ca.crt"))
+            + &file("/etc/containers/registries.conf.d/50-driftless.conf", "644", &tables)
+            + &login
+    }
+
+    /// A kubeconfig may have any text around its certificates, and none of it may end the script's file.
+    fn certificate(&self, path: &str) -> String {
+        let lines: String =
+            self.authority.lines().filter(|line| *line != "END").map(|line| format!("{line}\n")).collect();
+        file(path, "644", &lines)
+    }
+
+    fn basic(&self) -> String {
+        STANDARD.encode(format!("{USER}:{}", self.token))
+    }
+}
+
+/// Returns the command that writes a file with a mode, and makes its folder.
+fn file(path: &str, mode: &str, text: &str) -> String {
+    format!("install -D -m {mode} /dev/stdin \"${{ROOT:-}}{path}\" <<'END'\n{text}END\n")
+}
