@@ -1,6 +1,8 @@
 //! The content of releases with real hubs and edges, through the command line.
 
 mod images;
+mod layout;
+mod registry;
 mod sites;
 
 use std::path::PathBuf;

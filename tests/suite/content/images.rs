@@ -5,9 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use driftless::content::oci::{INDEX, MANIFEST};
-use driftless_core::testing::skipped;
-
+use super::layout::{Layout, begin_layout, has, pod, skopeo};
 use super::*;
 use crate::rig::{driftless, without_settings};
 
@@ -122,6 +120,20 @@ fn a_registry_with_a_login_gives_images_signatures_and_charts() {
     };
     assert_eq!(covers(1), [true, true, false]);
 
+    // The hub has all blobs from the release. The mirror keeps them under the upstream's name.
+    let mirror = |logins: &str| {
+        run(
+            &fleet,
+            HUB,
+            &format!("registry mirror {}/shop/till --tags * --credentials {logins}", registry.address),
+        )
+    };
+    mirror(&fleet.file("no-logins.json", "{}")).refused(1, &["wants a login"]);
+    assert!(mirror(&logins).ok().stdout.contains("till:1 copied: 0 B"));
+    let tags = format!("/v2/default/shop/till/tags/list?ns={}&pushed=true", registry.address);
+    let tags = fleet.curl(HUB, "GET", &tags, "").expect("these tests need curl").1;
+    assert!(tags.contains(&format!(r#"["1","sha256-{}.sig"]"#, image.index.hex())), "{tags}");
+
     publish(&moved, &name);
     let chart = fleet.path("chart");
     std::fs::create_dir_all(chart.join("templates")).unwrap();
@@ -148,45 +160,6 @@ fn a_registry_with_a_login_gives_images_signatures_and_charts() {
     {
         with_login(&format!("{source} --values {values} --version {version}")).ok();
         assert_eq!(covers(version), [true, true, false], "{source}");
-    }
-}
-
-/// An image for this machine and for riscv64, in an OCI layout.
-struct Layout {
-    dir: PathBuf,
-    index: Digest,
-    layers: [Digest; 2],
-}
-
-impl Layout {
-    fn write(dir: &Path, name: &str, seed: u64) -> Self {
-        std::fs::create_dir_all(dir.join("blobs/sha256")).unwrap();
-        let add = |media_type: &str, bytes: &[u8]| {
-            let digest = Digest::of(bytes);
-            std::fs::write(dir.join("blobs/sha256").join(digest.hex()), bytes).unwrap();
-            json!({"mediaType": media_type, "digest": digest, "size": bytes.len()})
-        };
-        let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-        let images = [(own, 0), ("riscv64", 100)].map(|(architecture, more)| {
-            let bytes = noise(seed + more, 20_000);
-            let layer = add("application/vnd.oci.image.layer.v1.tar", &bytes);
-            let config = json!({"os": "linux", "architecture": architecture, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
-            let config = add("application/vnd.oci.image.config.v1+json", config.to_string().as_bytes());
-            let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer]});
-            let mut entry = add(MANIFEST, manifest.to_string().as_bytes());
-            entry["platform"] = json!({"os": "linux", "architecture": architecture});
-            (entry, Digest::of(&bytes))
-        });
-        let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [images[0].0, images[1].0]})
-            .to_string();
-        let mut top = add(INDEX, index.as_bytes());
-        top["annotations"] = json!({"io.containerd.image.name": name});
-        begin_layout(dir, &top);
-        Self {
-            dir: dir.to_owned(),
-            index: Digest::of(index.as_bytes()),
-            layers: images.map(|(_, layer)| layer),
-        }
     }
 }
 
@@ -220,13 +193,6 @@ impl Drop for Registry {
     }
 }
 
-fn begin_layout(dir: &Path, top: &Value) {
-    std::fs::create_dir_all(dir.join("blobs/sha256")).unwrap();
-    std::fs::write(dir.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#).unwrap();
-    std::fs::write(dir.join("index.json"), json!({"schemaVersion": 2, "manifests": [top]}).to_string())
-        .unwrap();
-}
-
 fn blobs_of(release: &Value) -> BTreeSet<Digest> {
     release["blobs"]
         .as_array()
@@ -234,19 +200,4 @@ fn blobs_of(release: &Value) -> BTreeSet<Digest> {
         .iter()
         .map(|blob| blob["digest"].as_str().unwrap().parse().unwrap())
         .collect()
-}
-
-fn pod(image: &str) -> String {
-    format!(
-        "apiVersion: v1\nkind: Pod\nmetadata: {{name: till}}\nspec:\n  containers:\n  - name: till\n    image: {image}\n"
-    )
-}
-
-fn skopeo(arguments: &[&str]) {
-    Outcome::of_command(Command::new("skopeo").arg("--insecure-policy").args(arguments), "").ok();
-}
-
-fn has(programs: &[&str]) -> bool {
-    let is_missing = |program: &&&str| Command::new(program).arg("--help").output().is_err();
-    programs.iter().find(is_missing).inspect(|program| skipped(program, "it is not installed")).is_none()
 }

@@ -1,0 +1,155 @@
+//! Apps with keys. The real cosign signs.
+
+use std::path::Path;
+
+use super::machine::Machine;
+use super::*;
+
+/// The two forms of signatures. With these options cosign asks no service.
+const TAG: &str = "--new-bundle-format=false --use-signing-config=false --tlog-upload=false";
+const BUNDLE: &str = "--signing-config services.json --trusted-root roots.json";
+
+#[test]
+fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() {
+    let mut fleet = Fleet::new();
+    let Some(builder) = Builder::of(&fleet) else { return };
+    fleet.edge(HUB, SITE);
+    let viewer = token(&fleet, "viewer@default");
+    let refused = [
+        (3, "is unsigned"),
+        (4, "has only other signatures"),
+        (5, "has only other signatures"),
+        (6, "is unsigned"),
+        (7, "is unsigned"),
+    ];
+    let images = [1, 2, 3, 4, 5, 6, 7].map(|version| builder.push(version));
+    for (version, key, form) in
+        [(1, "ours", TAG), (2, "ours", BUNDLE), (4, "theirs", TAG), (5, "theirs", BUNDLE)]
+    {
+        builder.sign(version, key, form);
+    }
+    // The sixth image has the genuine signature of the first one, and the seventh only an attestation.
+    let [genuine, copied] = [0, 5].map(|at| format!("sha256-{}.sig", images[at].index.hex()));
+    builder.machine.run("oras", &format!("tag {}:{genuine} {copied}", builder.image)).ok();
+    builder
+        .machine
+        .run(
+            "cosign",
+            &format!("attest -y --key ours.key {BUNDLE} --predicate roots.json {}:7", builder.image),
+        )
+        .ok();
+    for version in 1..=7 {
+        let push = format!("catalog push {}:{version} --app till --version {version}", builder.image);
+        let line = format!("--data-dir {} {push}", fleet.path(HUB).display());
+        builder.machine.run(&crate::rig::driftless().display().to_string(), &line).ok();
+    }
+    builder
+        .set(&fleet, json!({"signedBy": {"release": builder.read("ours.key")}}))
+        .refused(1, &["one public key"]);
+    builder.set(&fleet, json!({"signedBy": {"release": builder.read("ours.pub")}})).ok();
+    profile(&fleet, json!([{"app": "till", "channel": "stable"}]), &[]).ok();
+    let status = |fleet: &Fleet, version: u64| {
+        ask(fleet, SITE, &viewer, "GET", &format!("/v2/default/till/manifests/{version}"), "").0
+    };
+    for version in [1, 2] {
+        move_channel(&fleet, version);
+        until("the site runs a signed image", || version_at(&fleet, SITE) == Some(version));
+        assert_eq!(status(&fleet, version), 200);
+    }
+    let refuses = |fleet: &Fleet, node: &str, version: u64, why: &str| {
+        let why = format!("till:{version} {why}, and needs a signature by the key \"release\"");
+        until(&why, || {
+            let site = fleet.json(node, &["get", "site/store-01"]);
+            let mut conditions = site["status"]["conditions"].as_array().into_iter().flatten();
+            conditions.any(|found| {
+                found["reason"] == "InvalidContent" && found["message"].as_str().unwrap().contains(&why)
+            })
+        });
+        assert_eq!((version_at(fleet, SITE), status(fleet, version), status(fleet, 2)), (Some(2), 404, 200));
+    };
+    for (version, why) in refused.into_iter().chain([refused[1]]) {
+        move_channel(&fleet, version);
+        refuses(&fleet, HUB, version, why);
+    }
+    fleet.node(HUB).stop();
+    fleet.node(SITE).kill();
+    fleet.node(SITE).restart();
+    until("the edge has checked again", || listed(&fleet, SITE, "till.4", "state") == "Invalid");
+    refuses(&fleet, SITE, 4, "has only other signatures");
+
+    fleet.node(HUB).restart();
+    builder.set(&fleet, json!({"signedBy": {"partner": builder.read("theirs.pub")}})).ok();
+    until("a further key lets the image in", || version_at(&fleet, SITE) == Some(4));
+}
+
+#[test]
+fn a_hub_makes_a_release_of_each_chosen_tag_once_it_is_signed() {
+    let mut fleet = Fleet::new();
+    let Some(builder) = Builder::of(&fleet) else { return };
+    fleet.edge(HUB, SITE);
+    let app = json!({"apiVersion": "driftless.dev/v1", "kind": "App", "metadata": {"name": "till"},
+        "spec": {"releaseFrom": {"image": builder.image, "tags": "1*"}}});
+    builder.push(10);
+    fleet.apply(HUB, &app.to_string()).ok();
+    holds(&fleet, HUB, "till.10");
+    builder.set(&fleet, json!({"releaseFrom": {"image": "till:1"}})).refused(1, &["without a tag"]);
+    builder.set(&fleet, json!({"signedBy": {"release": builder.read("ours.pub")}})).ok();
+    for version in [11, 20, 12, 13] {
+        builder.push(version);
+    }
+    for (version, form) in [(20, TAG), (12, TAG), (13, BUNDLE)] {
+        builder.sign(version, "ours", form);
+    }
+    holds(&fleet, HUB, "till.13");
+    let names = run(&fleet, HUB, "get releases -o jsonpath={.items[*].spec.version}").ok().stdout;
+    assert_eq!(names.trim(), "10 12 13");
+    until("the hub says why a tag has no release", || fleet.node(HUB).log().contains("till:11 is unsigned"));
+    for version in [12, 13] {
+        profile(&fleet, json!([{"app": "till", "version": version.to_string()}]), &[]).ok();
+        until("the site runs the release", || version_at(&fleet, SITE) == Some(version));
+    }
+}
+
+/// A machine that pushes to the hub, with two keys.
+struct Builder {
+    machine: Machine,
+    image: String,
+}
+
+impl Builder {
+    fn of(fleet: &Fleet) -> Option<Self> {
+        has(&["cosign", "skopeo", "oras"]).then_some(())?;
+        let machine = Machine::of(fleet, HUB, &token(fleet, "operator@default"));
+        machine.set_up(fleet, "docker");
+        for (file, kind) in
+            [("services.json", "signingconfig.v0.2+json"), ("roots.json", "trustedroot+json;version=0.1")]
+        {
+            let empty = json!({"mediaType": format!("application/vnd.dev.sigstore.{kind}")});
+            std::fs::write(machine.file(file), empty.to_string()).unwrap();
+        }
+        for key in ["ours", "theirs"] {
+            machine.run("cosign", &format!("generate-key-pair --output-key-prefix {key}")).ok();
+        }
+        Some(Self { image: format!("{}/default/till", machine.address), machine })
+    }
+
+    fn push(&self, version: u64) -> Layout {
+        let layout =
+            Layout::write(Path::new(&self.machine.file(&format!("image-{version}"))), "any:1", version);
+        let places = format!("oci:image-{version} docker://{}:{version}", self.image);
+        self.machine.run("skopeo", &format!("--insecure-policy copy --all --preserve-digests {places}")).ok();
+        layout
+    }
+
+    fn sign(&self, version: u64, key: &str, form: &str) {
+        self.machine.run("cosign", &format!("sign -y --key {key}.key {form} {}:{version}", self.image)).ok();
+    }
+
+    fn read(&self, file: &str) -> String {
+        std::fs::read_to_string(self.machine.file(file)).unwrap()
+    }
+
+    fn set(&self, fleet: &Fleet, spec: Value) -> Outcome {
+        fleet.cli(HUB, &["patch", "app/till", "-p", &json!({"spec": spec}).to_string()])
+    }
+}
