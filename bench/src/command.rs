@@ -60,6 +60,8 @@ pub(crate) enum What {
     Page,
     /// The content of a release: over a failing thin link, beside changes of policy, and to 200 edges.
     Content,
+    /// 200 clients pull one image from a hub and from docker-registry, in turns.
+    Pulls,
     /// Configurations of many sites: resolving, explaining, and the impact of a changed profile.
     Resolve,
     /// Real histories of many writers: convergence of replicas, and automatic merges beside those by people.
@@ -170,7 +172,7 @@ pub(crate) fn run(
 pub(crate) type Measure = fn(&Options) -> anyhow::Result<Section>;
 
 /// Every measurement, by the name of its command.
-pub(crate) const MEASUREMENTS: [(&str, Measure); 21] = [
+pub(crate) const MEASUREMENTS: [(&str, Measure); 22] = [
     ("peers", compare::peers::measure),
     ("write", commits::write::measure),
     ("commits", commits::measure),
@@ -187,6 +189,7 @@ pub(crate) const MEASUREMENTS: [(&str, Measure); 21] = [
     ("rollouts", swarm::rollouts::measure),
     ("page", swarm::page::measure),
     ("content", wire::content::measure),
+    ("pulls", wire::pulls::measure),
     ("resolve", resolve::measure),
     ("replay", replay::measure),
     ("flash", flash::measure),
@@ -213,6 +216,7 @@ impl What {
             Self::Rollouts => "rollouts",
             Self::Page => "page",
             Self::Content => "content",
+            Self::Pulls => "pulls",
             Self::Resolve => "resolve",
             Self::Replay => "replay",
             Self::Flash => "flash",

@@ -51,6 +51,16 @@ fn a_crowd_is_in_sync_again_after_a_kill_of_its_hub() {
     assert!(section["figures"].to_string().contains("until all are in sync"), "{section}");
 }
 
+#[test]
+fn clients_pull_from_both_registries() {
+    if Command::new("docker-registry").arg("--version").output().is_err() {
+        return skipped("docker-registry", "it is not installed");
+    }
+    let Some(section) = measured("pulls") else { return };
+    let seconds = section["tables"][0]["rows"][0]["values"].as_array().unwrap();
+    assert!(seconds.len() == 2 && seconds.iter().all(|seconds| seconds.as_f64() > Some(0.0)), "{section}");
+}
+
 /// Returns the results of a command, which needs the binary `driftless` beside it.
 fn measured(command: &str) -> Option<Value> {
     if !Path::new(BENCH).with_file_name("driftless").exists() {

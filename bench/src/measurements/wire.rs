@@ -1,6 +1,7 @@
 //! Bytes on the wire, counted by a relay between a hub and one of its edges.
 
 pub(crate) mod content;
+pub(crate) mod pulls;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
