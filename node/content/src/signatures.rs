@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
+use x509_parser::public_key::PublicKey;
 
 use crate::Digest;
 use crate::blobs::{BlobError, Blobs};
@@ -30,12 +31,11 @@ const PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 const SIGNATURES_MAX: usize = 256;
 
 /// Each of these refuses a key of another kind.
-const ALGORITHMS: [&dyn VerificationAlgorithm; 5] = [
+const ALGORITHMS: [&dyn VerificationAlgorithm; 4] = [
     &signature::ECDSA_P256_SHA256_ASN1,
     &signature::ECDSA_P384_SHA256_ASN1,
     &signature::ECDSA_P384_SHA384_ASN1,
     &signature::RSA_PKCS1_2048_8192_SHA256,
-    &signature::ED25519,
 ];
 
 /// The public keys of an app, by name. A key that cannot be read is `None`, and has signed nothing.
@@ -118,7 +118,7 @@ impl Keys {
 
     fn names(&self) -> String {
         let name = |(name, key): (&String, &Option<_>)| {
-            format!("{name:?}{}", if key.is_some() { "" } else { " (which cannot be read)" })
+            format!("{name:?}{}", if key.is_some() { "" } else { " (which is no key of ECDSA or RSA)" })
         };
         format!("the key {}", self.0.iter().map(name).collect::<Vec<_>>().join(" or "))
     }
@@ -184,7 +184,9 @@ impl Search<'_> {
 fn key_in(pem: &str) -> Option<Vec<u8>> {
     let encoded: String = pem.split("-----").nth(2)?.split_whitespace().collect();
     let der = STANDARD.decode(encoded).ok()?;
-    Some(SubjectPublicKeyInfo::from_der(&der).ok()?.1.subject_public_key.data.to_vec())
+    let (_, key) = SubjectPublicKeyInfo::from_der(&der).ok()?;
+    matches!(key.parsed().ok()?, PublicKey::EC(_) | PublicKey::RSA(_))
+        .then(|| key.subject_public_key.data.to_vec())
 }
 
 fn json(bytes: &[u8]) -> Value {
