@@ -89,6 +89,8 @@ impl Program {
         let mut command = Command::new(program);
         command.arg(role).arg("--data-dir").arg(dir).arg("--exit-with-stdin");
         command.args(["--api", &ANY.to_string(), "--listen", &listen.to_string()]).env("RUST_LOG", "warn");
+        // A measurement must not depend on how full the disk is.
+        command.env("DRIFTLESS_CONTENT_KEEP_FREE", "0%");
         command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("starting driftless")?;
         let stdin = child.stdin.take().context("a pipe to the child")?;
