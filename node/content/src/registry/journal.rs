@@ -1,7 +1,7 @@
 //! The file in which a hub keeps its repositories: one line of JSON for each change.
 //!
-//! A start reads all lines. It writes the file anew if most of them are outdated, or if one is damaged. A crash can
-//! damage only a line that no client has had an answer for. Other hubs bring back what a disk has lost.
+//! The hub reads all lines when it starts. It rewrites the file if most lines are outdated, or if one is damaged.
+//! The hub answers a client only after its line is on disk. Other hubs bring back what a disk has lost.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _};
