@@ -62,6 +62,8 @@ pub(crate) enum What {
     Content,
     /// 200 clients pull one image from a hub and from docker-registry, in turns.
     Pulls,
+    /// Imports of 100,000 stores, an index of 40 MB and 20,000 nodes, and a list of all sites.
+    Imports,
     /// Configurations of many sites: resolving, explaining, and the impact of a changed profile.
     Resolve,
     /// Real histories of many writers: convergence of replicas, and automatic merges beside those by people.
@@ -172,7 +174,7 @@ pub(crate) fn run(
 pub(crate) type Measure = fn(&Options) -> anyhow::Result<Section>;
 
 /// Every measurement, by the name of its command.
-pub(crate) const MEASUREMENTS: [(&str, Measure); 22] = [
+pub(crate) const MEASUREMENTS: [(&str, Measure); 23] = [
     ("peers", compare::peers::measure),
     ("write", commits::write::measure),
     ("commits", commits::measure),
@@ -190,6 +192,7 @@ pub(crate) const MEASUREMENTS: [(&str, Measure); 22] = [
     ("page", swarm::page::measure),
     ("content", wire::content::measure),
     ("pulls", wire::pulls::measure),
+    ("imports", join::imports::measure),
     ("resolve", resolve::measure),
     ("replay", replay::measure),
     ("flash", flash::measure),
@@ -217,6 +220,7 @@ impl What {
             Self::Page => "page",
             Self::Content => "content",
             Self::Pulls => "pulls",
+            Self::Imports => "imports",
             Self::Resolve => "resolve",
             Self::Replay => "replay",
             Self::Flash => "flash",

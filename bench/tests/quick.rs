@@ -61,6 +61,16 @@ fn clients_pull_from_both_registries() {
     assert!(seconds.len() == 2 && seconds.iter().all(|seconds| seconds.as_f64() > Some(0.0)), "{section}");
 }
 
+#[test]
+fn each_format_is_imported_and_the_sites_are_listed() {
+    let Some(section) = measured("imports") else { return };
+    let counts = |table: usize| {
+        let rows = section["tables"][table]["rows"].as_array().unwrap();
+        rows.iter().map(|row| row["values"][0].as_f64().unwrap()).collect::<Vec<_>>()
+    };
+    assert_eq!((counts(0), counts(1)), (vec![100.0, 40.0, 20.0, 20.0], vec![100.0, 100.0]));
+}
+
 /// Returns the results of a command, which needs the binary `driftless` beside it.
 fn measured(command: &str) -> Option<Value> {
     if !Path::new(BENCH).with_file_name("driftless").exists() {

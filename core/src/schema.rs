@@ -11,6 +11,7 @@ pub mod kinds;
 pub mod names;
 pub mod objects;
 pub mod selector;
+pub mod series;
 pub mod shape;
 pub mod specs;
 mod unknown;

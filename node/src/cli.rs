@@ -86,13 +86,58 @@ fn complete() -> Result<(), Failure> {
 fn parse() -> Result<Cli, clap::Error> {
     let mut command = command();
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    check_values(&command, &matches).map_err(|error| error.format(&mut command))?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+}
+
+/// Lets the value of each option begin with a dash, as kubectl does.
+fn with_dashed_values(command: clap::Command) -> clap::Command {
+    let takes_one = |arg: &Arg| {
+        !arg.is_positional()
+            && arg.get_action().takes_values()
+            && arg.get_num_args().is_none_or(|range| range == 1.into())
+    };
+    command
+        .mut_args(|arg| if takes_one(&arg) { arg.allow_hyphen_values(true) } else { arg })
+        .mut_subcommands(with_dashed_values)
+}
+
+/// Refuses an option that took the next option for its value. `--reason --dry-run` must not make the change.
+fn check_values(command: &clap::Command, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+    if let Some((inner, matches)) =
+        matches.subcommand().and_then(|(name, matches)| Some((command.find_subcommand(name)?, matches)))
+    {
+        return check_values(inner, matches);
+    }
+    let spellings = |arg: &Arg| {
+        [arg.get_long().map(|long| format!("--{long}")), arg.get_short().map(|short| format!("-{short}"))]
+    };
+    let options: Vec<String> = command.get_arguments().flat_map(spellings).flatten().collect();
+    let words: Vec<_> = std::env::args_os()
+        .map(|word| word.to_string_lossy().into_owned())
+        .take_while(|word| word != "--")
+        .collect();
+    for arg in command.get_arguments().filter(|arg| arg.is_allow_hyphen_values_set()) {
+        let names = spellings(arg);
+        let is_swallowed = |pair: &&[String]| {
+            names.iter().flatten().any(|name| *name == pair[0])
+                && options.iter().any(|option| pair[1].split('=').next() == Some(option))
+        };
+        if let Some([name, next]) = words.windows(2).find(is_swallowed) {
+            let message = format!(
+                "a value is required for '{name}', and '{next}' is an option; {name}={next} takes it as the value"
+            );
+            return Err(clap::Error::raw(ErrorKind::InvalidValue, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the shape of the command line. For the options of all commands, an empty variable counts as unset.
 fn command() -> clap::Command {
     let is_empty = |arg: &Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    Cli::command().mut_args(|arg| if is_empty(&arg) { arg.env(Resettable::Reset) } else { arg })
+    with_dashed_values(Cli::command())
+        .mut_args(|arg| if is_empty(&arg) { arg.env(Resettable::Reset) } else { arg })
 }
 
 /// Prints the help, or the error in the arguments. A call without arguments prints the help.

@@ -1,5 +1,6 @@
-//! Tests with real data of other systems.
+//! Tests with the files of other systems.
 
+mod again;
 mod files;
 mod layers;
 mod replay;

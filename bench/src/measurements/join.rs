@@ -2,6 +2,7 @@
 //! between them limits the rate to that of the link.
 
 pub(crate) mod corpus;
+pub(crate) mod imports;
 
 use std::time::Duration;
 

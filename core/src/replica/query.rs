@@ -121,6 +121,16 @@ impl Replica {
         self.held().catalog.with_prefix(kind, namespace, prefix)
     }
 
+    /// Up to `limit` documents of a kind that follow a namespace and a name, by both. Costs what it returns.
+    pub fn names_after(&self, kind: Kind, namespace: &str, name: &str, limit: usize) -> Vec<Document> {
+        self.held().catalog.labels.after(kind, namespace, name).take(limit).cloned().collect()
+    }
+
+    /// The number of documents of a kind, in all namespaces.
+    pub fn count(&self, kind: Kind) -> usize {
+        self.held().catalog.labels.count(kind)
+    }
+
     /// The number of documents in a scope, deleted ones included.
     pub fn documents_in(&self, scope: &Scope) -> usize {
         self.held().catalog.scope(scope).map_or(0, |state| state.documents.len())

@@ -2,6 +2,7 @@
 
 use super::names::{check_dns_label, check_label_key, check_name, check_owned_name, check_site_name};
 use super::objects::Closed;
+use super::series::Series;
 use super::shape::Shape::{self, *};
 use super::shape::{Field, field, required};
 use super::specs::{check_digest, check_duration, check_portion, check_time};
@@ -269,6 +270,11 @@ const LOCAL_OVERRIDE: &[Field] = &[
 const APP: &[Field] = &[
     field("source", Map(&Text), "Where artifacts come from, as oci: registry/repository."),
     field("channels", Map(&Checked(check_not_blank)), "The version that each channel stands for."),
+    field(
+        "follow",
+        Map(&Checked(|text| text.parse::<Series>().map(drop))),
+        "By channel, the versions to which `import` moves it, as in 2.x, 2.4.x or x. With -0 at the end, prereleases count.",
+    ),
     field("description", Text, "One sentence for people."),
     field("waitForContent", Boolean, "true: a site takes a release up only when it holds all its content."),
     field(
@@ -312,6 +318,9 @@ const RELEASE: &[Field] = &[
     field("yanked", Boolean, "Must not be run any more."),
     field("deprecated", Boolean, "Should not be chosen any more."),
     field("created", Checked(check_time), "When it was published, RFC 3339."),
+    field("appVersion", Text, "The version of the program in a chart."),
+    field("kubeVersion", Text, "The versions of Kubernetes that a chart supports."),
+    field("type", Word(&["application", "library"]), "The type of a chart. Helm installs no library."),
 ];
 
 const ARTIFACT: &[Field] = &[

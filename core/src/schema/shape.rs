@@ -174,8 +174,9 @@ fn check_label(key: &str, value: &Value, at: &str, errors: &mut Errors) {
         Value::Bool(_) | Value::Number(_) => errors.push(
             at,
             format!(
-                "expected a string, found a {}; label values are strings: quote it, \"{value}\"",
-                type_name(value)
+                "expected a string, found a {}; label values are strings: {}",
+                type_name(value),
+                quoting(value, ",")
             ),
         ),
         _ => expect(false, "string", value, at, errors),
@@ -241,9 +242,17 @@ fn expect_text(value: &Value, at: &str, errors: &mut Errors, rule: impl FnOnce(&
         }
         Value::Bool(_) | Value::Number(_) => {
             let found = article(type_name(value));
-            errors.push(at, format!("expected a string, found {found}; quote it: \"{value}\""));
+            errors.push(at, format!("expected a string, found {found}; {}", quoting(value, ":")));
         }
         _ => expect(false, "string", value, at, errors),
+    }
+}
+
+/// Advises quotes. The advice never shows a number, because `1.10` arrives as 1.1 and `0x1f` as 31.
+fn quoting(value: &Value, separator: &str) -> String {
+    match value {
+        Value::Bool(value) => format!("quote it{separator} \"{value}\""),
+        _ => "quote it, with all its digits".to_owned(),
     }
 }
 

@@ -11,7 +11,7 @@ use driftless_core::resolve::path::{Path, PathError};
 use driftless_core::schema::names::{check_dns_label, check_name};
 use serde_json::{Map, Value, json};
 
-use crate::yaml::{Mode, each_document, to_yaml};
+use crate::yaml::{Dialect, Mode, is_printable, parse_as, to_yaml};
 
 pub use env_reading::read_env_back;
 
@@ -115,10 +115,9 @@ pub fn to_env(plain: &Value) -> String {
 
 /// Reads a configuration from JSON or YAML that a person or a program wrote. Returns `None` unless it is one map.
 pub fn read_back(bytes: &[u8]) -> Option<Value> {
-    let read = [Mode::Strict, Mode::Lenient].into_iter().find_map(|mode| {
-        let mut documents = vec![];
-        each_document("", bytes, mode, &mut |document| documents.push(document.value)).ok()?;
-        documents.pop().filter(|_| documents.is_empty())
+    let read = [Dialect::Printed, Dialect::Of(Mode::Lenient)].into_iter().find_map(|dialect| {
+        let mut documents = parse_as("", bytes, dialect).ok()?;
+        documents.pop().map(|document| document.value).filter(|_| documents.is_empty())
     });
     read.filter(Value::is_object)
 }
@@ -144,19 +143,26 @@ fn helm(shown: &Value, path: Option<&str>) -> Result<String, FormatError> {
         return Err(FormatError::NoMap(path.unwrap_or("values").to_owned()));
     }
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let mut out = format!(
-        "# site {}, namespace {}, configuration {}\n",
+    let mut out = comment(&format!(
+        "site {}, namespace {}, configuration {}",
         text(&shown["site"]),
         text(&shown["namespace"]),
         text(&shown["configHash"]),
-    );
+    ));
     for (name, app) in shown["apps"].as_object().into_iter().flatten() {
         let said = [("version", ""), ("channel", "channel "), ("digest", "")];
         let said = said.iter().filter_map(|(key, word)| Some(format!("{word}{}", app[key].as_str()?)));
-        out.push_str(&format!("# app {name}: {}\n", said.collect::<Vec<_>>().join(", ")));
+        out.push_str(&comment(&format!("app {name}: {}", said.collect::<Vec<_>>().join(", "))));
     }
     out.push_str(&to_yaml(&shown["values"]));
     Ok(out)
+}
+
+/// Writes one line of comment. It escapes line ends, because the text behind them would be values.
+fn comment(text: &str) -> String {
+    let escaped =
+        text.chars().map(|c| if is_printable(c) { c.to_string() } else { c.escape_default().to_string() });
+    format!("# {}\n", escaped.collect::<String>())
 }
 
 fn config_map(shown: &Value, shape: &Shape) -> Result<String, FormatError> {
@@ -253,6 +259,18 @@ mod tests {
         assert_eq!(map["metadata"]["annotations"]["driftless.dev/config-hash"], "ab12");
         assert!(map["metadata"].get("namespace").is_none());
         assert_eq!(read(map["data"]["config.yaml"].as_str().unwrap()), json);
+    }
+
+    #[test]
+    fn no_line_end_in_a_version_or_a_channel_adds_values() {
+        for end in ['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'] {
+            let mut config = config();
+            config["apps"]["pos"] =
+                json!({"version": format!("1{end}admin: true"), "channel": format!("a{end}b: 1")});
+            let helm = write(&config, Format::Helm, &Shape::default()).unwrap();
+            assert_eq!(read(&helm), config["values"]);
+            assert!(end == '\n' || !helm.contains(end), "{helm:?}");
+        }
     }
 
     #[test]

@@ -4,26 +4,34 @@
 //! Every converter is deterministic: an equal input gives equal resources. If an input grows, the old entries
 //! keep their names. So a daily import changes only the changed resources.
 //!
-//! A bad entry is reported and counted, and the rest is imported. Converters hand resources over one by one.
-//! They read CSV files row by row, and YAML and JSON document by document. `.zst` files are decompressed
-//! while reading, up to a limit.
+//! A bad entry is reported and counted, and the rest is imported. An input stands in memory as text, and its
+//! resources are handed over one by one. `.zst` files are decompressed while reading, up to a limit.
 
+mod detect;
 mod helm;
 mod hiera;
+mod labels;
 mod machines;
-mod region;
+mod mapping;
 mod sites;
+mod table;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Read};
+use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
+use driftless_core::schema::names::check_dns_label;
 use serde_json::{Map, Value, json};
 
-use super::yaml::YamlError;
+use crate::text::NotText;
+use crate::yaml::{Place, YamlError};
 
+pub use detect::detect;
 pub use helm::version::{Version, VersionError, name_suffix, release_suffix};
+pub use mapping::{DEFAULT_MAPPING, Mapping};
 
 /// Maximum size of an input after decompression, in bytes.
 pub const IMPORT_BYTES_MAX: u64 = 256 << 20;
@@ -31,6 +39,8 @@ pub const IMPORT_BYTES_MAX: u64 = 256 << 20;
 pub const PROBLEMS_MAX: usize = 1_000;
 /// Number of bytes at the start of an input that [`detect`] reads.
 pub const HEAD_BYTES: usize = 64 << 10;
+/// Label of the sites for which Hiera needs the same overrides under the same claims. Its value is the first of them.
+pub const LIKE_LABEL: &str = "import.driftless.dev/like";
 
 /// Format of an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +70,7 @@ impl Format {
         (
             Self::SiteCsv,
             "sites-csv",
-            "CSV of stores: a column store_number, clientkey, store_id or id, and city, state or country",
+            "CSV of stores: a column such as store_id or id, and city, state, country or region",
         ),
         (Self::Hiera, "hiera", "hiera.yaml of version 5, with its data beside it and --nodes"),
     ];
@@ -104,7 +114,7 @@ pub struct Options {
 pub struct HieraOptions {
     /// A CSV of the nodes: the name, then a column for each variable that becomes a label.
     pub nodes: Option<String>,
-    /// Directory of data, beside the hierarchy. Levels with another directory are left out.
+    /// Directory of data, beside the hierarchy. With the default, `data`, each level reads its own relative directory.
     pub data: String,
 }
 
@@ -130,6 +140,33 @@ impl Default for Options {
     }
 }
 
+/// Further options of the converters.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Extras {
+    /// What the columns of a table of stores become.
+    pub mapping: Mapping,
+    /// Finds the digests that a Helm index lacks.
+    pub fetch: Option<Arc<Fetch>>,
+}
+
+/// Takes the name of a release and a URL of its chart. Returns the digest as `sha256:…`, or the reason for a failure.
+pub type Fetch = dyn Fn(&str, &str) -> Result<String, String> + Send + Sync;
+
+/// Result of an import, and how it read its input.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The counts and the problems.
+    pub report: Report,
+    /// What the import guessed or passed over. Users have to see it, and it is no failure.
+    pub notes: Vec<String>,
+    /// Each column of a table, and what it became.
+    pub columns: Vec<(String, String)>,
+    /// Whether a file of Hiera's data could not be read. What it would have become is missing then, and not gone.
+    pub is_partial: bool,
+}
+
 /// Result of an import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
@@ -139,7 +176,7 @@ pub struct Report {
     pub imported: BTreeMap<&'static str, usize>,
     /// Number of entries that equal an earlier one.
     pub repeated: usize,
-    /// Number of entries that were not imported.
+    /// Number of entries that were not imported, or not exactly.
     pub refused: usize,
     /// The first [`PROBLEMS_MAX`] problems.
     pub problems: Vec<Problem>,
@@ -155,7 +192,7 @@ pub struct Problem {
     pub why: String,
 }
 
-/// Reason why an import stopped. Resources that were handed over before stay; importing again is safe.
+/// Reason why an import stopped. No resource was handed over.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The file cannot be read, or its compression is damaged.
@@ -212,20 +249,11 @@ pub fn run(
     options: &Options,
     take: &mut dyn FnMut(Value),
 ) -> Result<Report, ImportError> {
-    let mut reader = open(path)?;
-    let mut head = Vec::new();
-    (&mut reader)
-        .take(HEAD_BYTES as u64)
-        .read_to_end(&mut head)
-        .map_err(|source| unreadable(path, source))?;
-    let format = match format {
-        Some(format) => format,
-        None => detect(path, &head)?,
-    };
-    import(path, Cursor::new(head).chain(reader), format, options, take)
+    let extras = Extras::default();
+    Ok(Input::read(path, format, options, &extras)?.convert(options, &extras, take)?.report)
 }
 
-/// Imports from a reader of decompressed bytes. `name` appears only in messages.
+/// Imports from a reader of decompressed bytes. `name` appears in messages, and tells where Hiera's data is.
 pub fn import(
     name: &str,
     reader: impl Read,
@@ -233,54 +261,64 @@ pub fn import(
     options: &Options,
     take: &mut dyn FnMut(Value),
 ) -> Result<Report, ImportError> {
-    let report = Report { format, imported: BTreeMap::new(), repeated: 0, refused: 0, problems: Vec::new() };
-    let mut import = Import { name, options, report, take };
-    import.check_options()?;
-    let mut reader = Bounded { reader, left: IMPORT_BYTES_MAX };
-    match format {
-        Format::HelmIndex => helm::import(&mut import, &read_all(name, &mut reader)?)?,
-        Format::KubernetesNodes => machines::import_nodes(&mut import, &read_all(name, &mut reader)?)?,
-        Format::MachineCsv => machines::import_csv(&mut import, &mut reader)?,
-        Format::SiteCsv => sites::import(&mut import, &mut reader)?,
-        Format::Hiera => hiera::import(&mut import, &read_all(name, &mut reader)?)?,
-    }
-    Ok(import.report)
+    let (text, guess) = decode(name, read_all(name, reader)?)?;
+    Ok(Input { name: name.to_owned(), text, guess, format }
+        .convert(options, &Extras::default(), take)?
+        .report)
 }
 
-/// Detects the format of an input from its first decompressed bytes, or else from its name.
-pub fn detect(path: &str, head: &[u8]) -> Result<Format, ImportError> {
-    let text = String::from_utf8_lossy(head);
-    let text = text.trim_start_matches('\u{feff}');
-    let unknown = |why| ImportError::UnknownFormat { path: path.to_owned(), why, formats: formats() };
-    let name = path.strip_suffix(".zst").unwrap_or(path);
-    let first = text.lines().find(|line| !line.trim().is_empty()).ok_or_else(|| unknown("it is empty"))?;
-    let columns: Vec<_> = first.split(',').map(|column| column.trim().trim_matches('"')).collect();
-    if name.ends_with(".csv") || (columns.len() > 2 && !first.trim_start().starts_with(['{', '['])) {
-        if machines::is_header(&columns) {
-            return Ok(Format::MachineCsv);
-        }
-        if sites::is_header(&columns) {
-            return Ok(Format::SiteCsv);
-        }
-        return Err(unknown("its first line has the columns of no known table"));
+/// A decoded input whose format is known.
+#[derive(Debug)]
+pub struct Input {
+    name: String,
+    text: String,
+    /// The note about a guessed encoding.
+    guess: Option<String>,
+    format: Format,
+}
+
+impl Input {
+    /// Reads a file, or standard input for `-`. Without a format, the content tells it.
+    pub fn read(
+        path: &str,
+        format: Option<Format>,
+        options: &Options,
+        extras: &Extras,
+    ) -> Result<Self, ImportError> {
+        let (text, guess) = decode(path, read_all(path, open(path)?)?)?;
+        let format = format.map_or_else(|| detect::of_text(path, &text, options, &extras.mapping), Ok)?;
+        Ok(Self { name: path.to_owned(), text, guess, format })
     }
-    let squeezed: String = text.chars().filter(|c| !matches!(c, ' ' | '\t' | '\r' | '\'' | '"')).collect();
-    let mut lines = squeezed
-        .lines()
-        .flat_map(|line| line.split([',', '{', '[']))
-        .map(|part| part.trim_start_matches('-'));
-    lines
-        .find_map(|part| match part.trim_end_matches(['}', ']']) {
-            "entries:" => Some(Format::HelmIndex),
-            "hierarchy:" => Some(Format::Hiera),
-            "kind:Node" | "kind:NodeList" => Some(Format::KubernetesNodes),
-            _ => None,
-        })
-        .ok_or_else(|| {
-            unknown(
-                "it has neither the entries of a Helm index, nor a Hiera hierarchy, nor a Kubernetes Node",
-            )
-        })
+
+    /// Returns the format.
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
+    /// Hands each resource to `take`. After an error it has handed over none.
+    pub fn convert(
+        self,
+        options: &Options,
+        extras: &Extras,
+        take: &mut dyn FnMut(Value),
+    ) -> Result<Summary, ImportError> {
+        let Self { name, text, guess, format } = self;
+        let report =
+            Report { format, imported: BTreeMap::new(), repeated: 0, refused: 0, problems: Vec::new() };
+        let (notes, columns) = (Vec::from_iter(guess), vec![]);
+        let mut import =
+            Import { name: &name, options, extras, report, notes, columns, is_partial: false, take };
+        import.check_options()?;
+        match format {
+            Format::HelmIndex => helm::import(&mut import, text)?,
+            Format::KubernetesNodes => machines::import_nodes(&mut import, text)?,
+            Format::MachineCsv => machines::import_csv(&mut import, &text)?,
+            Format::SiteCsv => sites::import(&mut import, &text)?,
+            Format::Hiera => hiera::import(&mut import, &text)?,
+        }
+        let Import { report, notes, columns, is_partial, .. } = import;
+        Ok(Summary { report, notes, columns, is_partial })
+    }
 }
 
 /// Opens a file, or standard input for `-`, and decompresses zstd.
@@ -310,7 +348,11 @@ const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 struct Import<'a> {
     name: &'a str,
     options: &'a Options,
+    extras: &'a Extras,
     report: Report,
+    notes: Vec<String>,
+    columns: Vec<(String, String)>,
+    is_partial: bool,
     take: &'a mut dyn FnMut(Value),
 }
 
@@ -319,6 +361,9 @@ impl Import<'_> {
         let wrong = |option, why: String| ImportError::Option { option, why };
         Document::new(Kind::Profile, &self.options.namespace, "x")
             .map_err(|error| wrong("--namespace", error.to_string()))?;
+        if let Some(region) = self.options.region.as_ref().filter(|_| self.report.format == Format::SiteCsv) {
+            check_dns_label(region).map_err(|why| wrong("--region", why))?;
+        }
         let needs_site = matches!(self.report.format, Format::KubernetesNodes | Format::MachineCsv);
         match &self.options.site {
             None if needs_site => {
@@ -359,66 +404,71 @@ impl Import<'_> {
         }
     }
 
+    fn note(&mut self, note: String) {
+        if self.notes.len() < PROBLEMS_MAX {
+            self.notes.push(note);
+        }
+    }
+
+    /// Decodes another file that belongs to the input.
+    fn decode(&mut self, name: &str, bytes: Vec<u8>) -> Result<String, ImportError> {
+        let (text, guess) = decode(name, bytes)?;
+        guess.into_iter().for_each(|guess| self.note(format!("{name}: {guess}")));
+        Ok(text)
+    }
+
     fn not_that(&self, what: &'static str, why: impl Into<String>) -> ImportError {
         ImportError::NotThat { path: self.name.to_owned(), what, why: why.into() }
     }
-
-    /// Reads the next valid row. Returns false at the end of the table.
-    fn next_row(
-        &mut self,
-        rows: &mut csv::Reader<&mut dyn Read>,
-        row: &mut csv::StringRecord,
-    ) -> Result<bool, ImportError> {
-        loop {
-            match rows.read_record(row) {
-                Ok(is_there) => return Ok(is_there),
-                Err(error) => self.csv_failure(error)?,
-            }
-        }
-    }
-
-    /// Handles an error of reading rows. It concerns the whole file or one row.
-    fn csv_failure(&mut self, error: csv::Error) -> Result<(), ImportError> {
-        let line = error.position().map_or(0, csv::Position::line);
-        let why = error.to_string();
-        match error.into_kind() {
-            csv::ErrorKind::Io(source) if is_bound(&source) => {
-                Err(ImportError::TooLarge { path: self.name.to_owned() })
-            }
-            csv::ErrorKind::Io(source) => Err(unreadable(self.name, source)),
-            _ => {
-                self.refuse(1, format!("{}:{line}", self.name), why);
-                Ok(())
-            }
-        }
-    }
 }
 
-/// A reader that returns an error at the limit, instead of an early end.
-struct Bounded<R> {
-    reader: R,
-    left: u64,
+/// Returns the text of a file, and a note if its encoding is a guess.
+fn decode(name: &str, bytes: Vec<u8>) -> Result<(String, Option<String>), ImportError> {
+    let (text, guess) = crate::text::guess(&bytes).map_err(|NotText { line, column, why }| {
+        YamlError::NotText { at: Place { file: name.into(), line, column }, why }
+    })?;
+    // A large file must not stand in memory twice.
+    let mut text = match text {
+        Cow::Owned(text) => text,
+        Cow::Borrowed(_) => String::from_utf8(bytes).expect("a text is borrowed only from UTF-8"),
+    };
+    tidy(&mut text);
+    Ok((text, guess))
 }
 
-impl<R: Read> Read for Bounded<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.reader.read(buffer)?;
-        self.left =
-            self.left.checked_sub(read as u64).ok_or_else(|| io::Error::from(io::ErrorKind::FileTooLarge))?;
-        Ok(read)
+/// Removes what surrounds a text: a byte order mark, a code fence of Markdown, and the last character of DOS.
+fn tidy(text: &mut String) {
+    text.truncate(text.trim_end_matches('\u{1a}').len());
+    text.drain(..text.len() - text.trim_start_matches('\u{feff}').len());
+    if !text.contains('\n') && text.contains('\r') {
+        *text = text.replace('\r', "\n");
+    }
+    if text.starts_with("```")
+        && let Some(inner) = text.trim_end().strip_suffix("```")
+        && let Some(start) = inner.find('\n')
+    {
+        text.truncate(inner.len());
+        text.drain(..start);
     }
 }
 
-fn is_bound(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::FileTooLarge
-}
-
-fn read_all(name: &str, reader: &mut dyn Read) -> Result<Vec<u8>, ImportError> {
+fn read_all(name: &str, reader: impl Read) -> Result<Vec<u8>, ImportError> {
     let mut bytes = Vec::new();
-    match reader.read_to_end(&mut bytes) {
-        Ok(_) => Ok(bytes),
-        Err(error) if is_bound(&error) => Err(ImportError::TooLarge { path: name.to_owned() }),
-        Err(source) => Err(unreadable(name, source)),
+    reader.take(IMPORT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|source| unreadable(name, source))?;
+    if bytes.len() as u64 > IMPORT_BYTES_MAX {
+        return Err(ImportError::TooLarge { path: name.to_owned() });
+    }
+    bytes.shrink_to_fit();
+    Ok(bytes)
+}
+
+/// Joins the first items with commas, and counts the others.
+fn some_of<T: AsRef<str>>(items: impl IntoIterator<Item = T>, shown_max: usize) -> String {
+    let mut items = items.into_iter();
+    let shown: Vec<String> = items.by_ref().take(shown_max).map(|item| item.as_ref().to_owned()).collect();
+    match items.count() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 

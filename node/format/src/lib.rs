@@ -3,5 +3,6 @@
 pub mod config;
 pub mod import;
 pub mod size;
+pub mod text;
 pub mod time;
 pub mod yaml;

@@ -13,14 +13,19 @@ mod emit;
 mod inputs;
 mod json;
 mod lines;
+mod ruby;
 mod scalar;
 mod tree;
 
+use std::borrow::Cow;
+
 use serde_json::Value;
 
+pub(crate) use emit::is_printable;
 pub use emit::to_yaml;
 pub use inputs::{INPUT_FILES_MAX, InputError, read_inputs};
 pub use lines::{Line, lines};
+pub(crate) use ruby::UNKEPT;
 
 /// Maximum size of an input after decompression, in bytes.
 pub const INPUT_BYTES_MAX: usize = 32 << 20;
@@ -181,66 +186,124 @@ pub fn each_document(
     mode: Mode,
     take: &mut dyn FnMut(ParsedDocument),
 ) -> Result<(), YamlError> {
-    read(file, text_of(file, bytes, mode)?, Dialect::Of(mode), take)
+    read(file, &text_of(file, bytes, mode)?, Dialect::Of(mode), &mut Whole(take))
 }
 
 /// Reads Kubernetes manifests as kubectl does, by YAML 1.1: `0644` is octal, and `yes` is true.
 ///
 /// The last of two equal keys wins. Empty documents are left out.
 pub fn parse_as_kubectl(file: &str, bytes: &[u8]) -> Result<Vec<ParsedDocument>, YamlError> {
+    parse_as(file, bytes, Dialect::Kubectl)
+}
+
+/// Reads every document in a dialect.
+pub(crate) fn parse_as(file: &str, bytes: &[u8], dialect: Dialect) -> Result<Vec<ParsedDocument>, YamlError> {
     let mut documents = Vec::new();
-    read(file, text_of(file, bytes, Mode::Strict)?, Dialect::Kubectl, &mut |document| {
-        documents.push(document)
-    })?;
+    read(
+        file,
+        &text_of(file, bytes, Mode::Strict)?,
+        dialect,
+        &mut Whole(&mut |document| documents.push(document)),
+    )?;
     Ok(documents)
 }
 
 /// The rules for scalars and keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Dialect {
+pub(crate) enum Dialect {
     Of(Mode),
+    /// As [`Mode::Strict`], for the output of a program. There `1.50` and `1e3` are numbers.
+    Printed,
     Kubectl,
+    /// As Puppet reads its data.
+    Ruby,
 }
 
-fn read(
-    file: &str,
-    text: &str,
-    mode: Dialect,
-    take: &mut dyn FnMut(ParsedDocument),
-) -> Result<(), YamlError> {
-    if looks_like_json(file, text) {
-        match json::each_document(file, text, take) {
-            Ok(()) => return Ok(()),
-            // A flow mapping `{a: b}` is YAML but not JSON. Documents are handed over one by one. So the YAML
-            // reader may only try again if the first document already is not JSON.
-            Err(json::Failure { error, handed: 0, syntax: true }) if !is_json_file(file) => {
-                return tree::each_document(file, text, mode, take).map_err(|yaml| match yaml {
-                    YamlError::Syntax { .. } => *error,
-                    other => other,
-                });
-            }
-            Err(json::Failure { error, .. }) => return Err(*error),
-        }
+/// Takes documents, and may take their parts early. So a long list never stands in memory.
+pub(crate) trait Sink {
+    /// Returns the number of keys above a part; 0 for no parts.
+    fn depth(&self) -> usize;
+
+    /// Takes a complete part, or gives it back to stay in its document. An element of a list has the empty key.
+    ///
+    /// A part within an anchor or an alias stays in its document unasked.
+    fn part(&mut self, keys: &[&str], value: Value) -> Option<Value>;
+
+    /// Takes a complete document.
+    fn document(&mut self, document: ParsedDocument);
+}
+
+/// Takes whole documents.
+struct Whole<'a>(&'a mut dyn FnMut(ParsedDocument));
+
+/// Drops all parts at a depth.
+struct Discard(usize);
+
+impl Sink for Whole<'_> {
+    fn depth(&self) -> usize {
+        0
     }
-    tree::each_document(file, text, mode, take)
+
+    fn part(&mut self, _: &[&str], value: Value) -> Option<Value> {
+        Some(value)
+    }
+
+    fn document(&mut self, document: ParsedDocument) {
+        self.0(document);
+    }
 }
 
-fn text_of<'a>(file: &str, bytes: &'a [u8], mode: Mode) -> Result<&'a str, YamlError> {
-    let start = Place { file: file.into(), line: 1, column: 1 };
+impl Sink for Discard {
+    fn depth(&self) -> usize {
+        self.0
+    }
+
+    fn part(&mut self, _: &[&str], _: Value) -> Option<Value> {
+        None
+    }
+
+    fn document(&mut self, _: ParsedDocument) {}
+}
+
+/// Reads a decoded input into a sink.
+pub(crate) fn read(file: &str, text: &str, dialect: Dialect, sink: &mut dyn Sink) -> Result<(), YamlError> {
+    if let Some(at) = text.find('\0') {
+        return Err(YamlError::NotText {
+            at: place_of(file, &text.as_bytes()[..at]),
+            why: "a NUL character",
+        });
+    }
+    if !is_json_file(file)
+        && (dialect == Dialect::Ruby || !json::behind_comments(text).starts_with(['{', '[']))
+    {
+        return tree::each_document(file, text, dialect, sink);
+    }
+    // A flow mapping `{a: b}` is YAML but not JSON. The YAML reader may only try again if the sink got nothing yet.
+    let read = match sink.depth() {
+        depth if depth > 0 && !json::begins(text) => {
+            json::each_document(file, text, dialect, &mut Discard(depth))
+        }
+        _ => json::each_document(file, text, dialect, sink),
+    };
+    match read {
+        Ok(()) => Ok(()),
+        Err(json::Failure { error, handed: 0, syntax: true }) if !is_json_file(file) => {
+            tree::each_document(file, text, dialect, sink).map_err(|yaml| match yaml {
+                YamlError::Syntax { .. } => *error,
+                other => other,
+            })
+        }
+        Err(json::Failure { error, .. }) => Err(*error),
+    }
+}
+
+fn text_of<'a>(file: &str, bytes: &'a [u8], mode: Mode) -> Result<Cow<'a, str>, YamlError> {
+    let at = |line, column| Place { file: file.into(), line, column };
     if mode == Mode::Strict && bytes.len() > INPUT_BYTES_MAX {
-        return Err(YamlError::TooMuch { at: start, what: "bytes", max: INPUT_BYTES_MAX });
+        return Err(YamlError::TooMuch { at: at(1, 1), what: "bytes", max: INPUT_BYTES_MAX });
     }
-    let text = std::str::from_utf8(bytes).map_err(|error| YamlError::NotText {
-        at: place_of(file, &bytes[..error.valid_up_to()]),
-        why: "a byte that is not UTF-8",
-    })?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    match text.find('\0') {
-        Some(at) => {
-            Err(YamlError::NotText { at: place_of(file, &text.as_bytes()[..at]), why: "a NUL character" })
-        }
-        None => Ok(text),
-    }
+    crate::text::decode(bytes)
+        .map_err(|error| YamlError::NotText { at: at(error.line, error.column), why: error.why })
 }
 
 /// Returns the place right behind `before`, which must be valid UTF-8.
@@ -259,11 +322,8 @@ fn place_behind(start: Place, text: &[u8]) -> Place {
 }
 
 fn is_json_file(file: &str) -> bool {
+    let file = file.to_ascii_lowercase();
     file.ends_with(".json") || file.ends_with(".json.zst")
-}
-
-fn looks_like_json(file: &str, text: &str) -> bool {
-    is_json_file(file) || text.trim_start().starts_with(['{', '['])
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ pub(super) mod query;
 pub(super) mod resource_names;
 mod route;
 mod transfer;
+pub(super) mod web;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -254,8 +255,21 @@ impl Client {
 
     /// Sends a request and returns the answer's JSON with its status and headers.
     pub async fn answer(&self, ask: Ask<'_>) -> Result<Answer, ClientError> {
+        self.answer_telling(ask, &|_| true).await
+    }
+
+    /// Does as [`Client::answer`], and prints only some of the node's warnings.
+    pub(in crate::cli) async fn answer_telling(
+        &self,
+        ask: Ask<'_>,
+        is_told: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Answer, ClientError> {
         let (status, headers, bytes) = self.bytes(ask).await?;
-        answer::warnings(&headers, &mut |warning| super::output::note::note(&format!("Warning: {warning}")));
+        answer::warnings(&headers, &mut |warning| {
+            if is_told(warning) {
+                super::output::note::note(&format!("Warning: {warning}"));
+            }
+        });
         Answer::read(self.server(), status, headers, &bytes)
     }
 

@@ -91,7 +91,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Fsck(command) => comparison(async { command.run(&global) }).await,
         Command::Compact(command) => done(command.run(&global).await),
         Command::MigrateStore(command) => done(command.run(&global)),
-        Command::Import(command) => done(command.run(&session()?).await),
+        Command::Import(command) => done(command.run(&global).await),
         Command::Bundle(command) => command.run(&global).await,
         Command::Snapshot(command) => done(command.run(&global).await),
         Command::Demo(command) => done(command.run().await),

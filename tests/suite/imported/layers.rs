@@ -1,55 +1,145 @@
-//! Imports real layered configuration, and compares each site's resolved values with those that the other system
-//! gives its nodes. The test implements the other system's rules again, without code of the importer. It is skipped
-//! without the data.
+//! Imports layered configuration, and compares each site's resolved values with those that the other system gives.
+//!
+//! For Hiera the judge is Puppet itself. Tests are skipped without it, or without the real data.
+
+mod random;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
 
-use driftless::cli::import::{HieraOptions, Options, Problem, Report, run};
-use driftless::cli::yaml::{Mode, each_document};
+use driftless::cli::import::{HieraOptions, Options, Report, run};
+use driftless_core::json::canonical::same_value;
 use driftless_core::resolve::{Inputs, ObjectInput, SiteInput, resolve};
 use driftless_core::schema::validate;
-use driftless_core::testing::shared_data;
+use driftless_core::testing::{shared_data, skipped};
 use serde_json::{Map, Value, json};
 
+use crate::rig::Outcome;
+
 #[test]
-fn every_key_of_every_node_of_a_hiera_repository_is_what_hiera_gives() {
+fn every_key_of_every_node_of_a_real_repository_is_what_puppet_gives() {
     let Some(data) = shared_data() else { return };
     let control = unpacked(&data, "profiles/lsst-control-hieradata.tar.zst");
     let table = data.join("inventory/lsst-nodes.csv");
     let (imported, report) = import(&control.path().join("hiera.yaml"), &table, "hieradata");
-    // Some nodes have a file and no row in the table. All other data is imported.
-    let of_others = |problem: &Problem| problem.why.starts_with("the table has no node");
-    assert!(report.problems.iter().all(of_others), "{:#?}", report.problems);
-    assert_eq!(report.problems.len(), 25);
-    let hiera = Hiera::read(control.path(), "hieradata");
-    let nodes = rows(&table);
-    assert_eq!(nodes.len(), 161);
+    let count = |words: &str| report.problems.iter().filter(|problem| problem.why.contains(words)).count();
+    // The repository lacks two private levels, and the table lacks some nodes and facts.
+    assert_eq!((count("--data"), count("the table has no node")), (2, 25));
+    assert_eq!(count("as empty") + 27, report.problems.len(), "{:#?}", report.problems);
+    // Puppet gets the one level that is there.
+    let text = std::fs::read_to_string(control.path().join("hiera.yaml")).unwrap();
+    let public = text.split("  - name: \"private hiera eyaml\"").next().unwrap();
+    let hierarchy = control.path().join("public.yaml");
+    std::fs::write(
+        &hierarchy,
+        public.replace("/etc/puppetlabs/code/hieradata/private/%{environment}", "hieradata"),
+    )
+    .unwrap();
+    let rows = rows(&table);
+    assert_eq!(rows.len(), 161);
+    // The table has no facts of the system, because sites report them.
+    let nodes = rows.iter().zip(["8", "9", "7"].into_iter().cycle()).map(|(row, major)| {
+        let (host, domain) = row["fqdn"].split_once('.').unwrap();
+        let mut facts = json!(row);
+        facts["networking"] = json!({"fqdn": row["fqdn"], "hostname": host, "domain": domain});
+        facts["os"] = json!({"family": "RedHat", "release": {"major": major}, "architecture": "x86_64"});
+        json!({"name": row["fqdn"], "facts": facts})
+    });
+    let nodes: Vec<Value> = nodes.collect();
+    let Some(answers) =
+        puppet(&json!([{"hierarchy": hierarchy, "data": control.path().join("hieradata"), "nodes": nodes}]))
+    else {
+        return;
+    };
     let mut keys = 0;
-    let mut deep = 0;
-    let mut exceptions = 0;
-    for node in &nodes {
-        // The table has no facts, because sites report them. The test tries each node with both versions.
-        for major in ["8", "9"] {
-            let facts = [("os.family", "RedHat"), ("os.release.major", major), ("os.architecture", "x86_64")];
-            let resolved = imported.resolve(&site_of(&node["fqdn"]), &facts);
-            let layers = hiera.layers(node, &facts);
-            let expected = hiera.everything(&layers);
-            for key in expected.keys().chain(resolved.keys()).collect::<BTreeSet<_>>() {
-                assert_eq!(resolved.get(key), expected.get(key), "{} el{major}: {key}", node["fqdn"]);
-            }
-            keys += expected.len();
-            let merged = |key: &&String| {
-                hiera.strategy(&layers, key) == "deep"
-                    && layers.iter().filter(|layer| layer[*key] != Value::Null).count() > 1
-            };
-            deep += expected.keys().filter(merged).count();
-        }
-        exceptions += usize::from(
-            imported.of("Override").any(|(name, _)| *name == format!("{}.hiera", site_of(&node["fqdn"]))),
-        );
+    for (node, answer) in nodes.iter().zip(&answers[0]) {
+        let major = node["facts"]["os"]["release"]["major"].as_str().unwrap();
+        let facts = [("os.family", "RedHat"), ("os.release.major", major), ("os.architecture", "x86_64")];
+        let resolved = imported.resolve(&node["name"].as_str().unwrap().replace('.', "-"), &facts);
+        assert_eq!(answer["refused"], json!({}), "{node}");
+        assert_eq!(differences(&resolved, answer), [""; 0], "{node}");
+        keys += resolved.len();
     }
-    assert!(keys > 20_000 && deep > 1_000 && exceptions > 100, "{keys} keys, {deep} merged, {exceptions}");
+    assert!(keys > 10_000, "{keys} keys");
+}
+
+#[test]
+fn scalars_keys_and_texts_are_what_puppet_gives() {
+    let scalars = "no|oFf|YES|y|n|nULL|~|0.15|1.10|1.|.5|-.5|1e3|1.0e+3|1.0e3|0644|0o17|08|0|00|-0|+12|0x1F|-0b101|1_000|1,000|1,5|\
+                   1__0|1_|1,000.5|12:30|1:02:03|-1:30|12:60|1:30.5|10.0.0.1|1.2.3|.|+|2026-13-01|80:80|8080:80|'0644'|!!str 12|=";
+    let mut common: String =
+        scalars.split('|').enumerate().map(|(at, text)| format!("s{at}: {text}\n")).collect();
+    common += r#"
+twice: 1
+twice: 2
+keys: {'on': a, 0644: b, 1.10: d, "%{role}": e}
+symbols:
+  :symbol: c
+base: &base {a: 1, b: 1}
+merged: {a: 0, <<: *base, b: 2}
+list: [a, 1, 1.5, true, null, [b]]
+dotted.key: {"x.y": [zero, one]}
+texts: "%{::role} %{facts.role} %{scope('role')} %{ role } %{} %{literal('%')}{role} ${x} $${y} %{open"
+lookups: "%{lookup('texts')} %{hiera(\"twice\")} %{lookup('list')} %{lookup('\"dotted.key\".\"x.y\".1')} %{lookup('list.2')}"
+aliased: ["%{alias('base')}", "%{alias('list.4')}"]
+json: '{
+  "a": 1
+}'
+flow: [
+a, b
+]
+last: |
+  no line end"#;
+    let hierarchy = "version: 5\nhierarchy:\n- {name: j, data_hash: json_data, path: more.json}\n- {name: c, data_hash: yaml_data, path: common.yaml}\n";
+    let files = [
+        ("hiera.yaml", hierarchy),
+        ("nodes.csv", "name,role\nweb-1,shop\n"),
+        ("data/common.yaml", &common),
+        ("data/more.json", r#"{"j": 1, "j": "no"}"#),
+    ];
+    let tree = written(files);
+    let (imported, report) = import(&tree.path().join("hiera.yaml"), &tree.path().join("nodes.csv"), "data");
+    assert_eq!(report.problems, []);
+    let Some(answers) =
+        puppet(&json!([question(tree.path(), &[json!({"name": "web-1", "facts": {"role": "shop"}})])]))
+    else {
+        return;
+    };
+    assert_eq!(answers[0][0]["refused"], json!({}));
+    let resolved = imported.resolve("web-1", &[]);
+    assert_eq!(differences(&resolved, &answers[0][0]), [""; 0]);
+    assert!(resolved.len() > 50 && resolved["s0"] == false, "{resolved:?}");
+}
+
+#[test]
+fn a_file_or_a_key_beyond_the_size_of_a_resource_arrives_whole() {
+    let many = |start: &str, range: std::ops::Range<u32>| -> Map<String, Value> {
+        range
+            .map(|at| {
+                (format!("{start}{at}"), json!({"address": format!("{start}{at}.example.org"), "port": at}))
+            })
+            .collect()
+    };
+    let mut common = many("team::service", 0..6_000);
+    common.insert("users".to_owned(), Value::Object(many("user", 0..5_000)));
+    let own = json!({"users": many("user", 4_000..9_000)});
+    let hierarchy = "version: 5\nhierarchy: [{name: all, paths: ['%{fqdn}.yaml', common.yaml]}]\n";
+    let (common_text, own_text) = (json!(common).to_string(), own.to_string());
+    let tree = written([
+        ("hiera.yaml", hierarchy),
+        ("nodes.csv", "name\na\nb\n"),
+        ("data/common.yaml", &common_text),
+        ("data/b.yaml", &own_text),
+    ]);
+    let (imported, report) = import(&tree.path().join("hiera.yaml"), &tree.path().join("nodes.csv"), "data");
+    assert!(
+        report.refused == 0 && report.imported["Profile"] > 4 && report.imported["Override"] > 1,
+        "{report:?}"
+    );
+    assert!(imported.resolve("a", &[]) == common);
+    common["users"] = own["users"].clone();
+    assert!(imported.resolve("b", &[]) == common);
 }
 
 #[test]
@@ -76,11 +166,12 @@ fn every_group_variable_of_kubespray_is_what_ansible_gives() {
     std::fs::write(&table, "host,k8s_cluster\nnode1,k8s_cluster\nbastion,\n").unwrap();
     let (imported, report) = import(&place, &table, "group_vars");
     assert_eq!(report.refused, 0, "{:#?}", report.problems);
+    let all =
+        |group: &&str| files(group).into_iter().map(|file| groups.join(group).join(file)).collect::<Vec<_>>();
     for (host, of_host) in [("node1", &["all", "k8s_cluster"][..]), ("bastion", &["all"])] {
-        let mut expected = Map::new();
-        for group in of_host {
-            files(group).iter().for_each(|file| expected.extend(yaml(&groups.join(group).join(file))));
-        }
+        let Some(expected) = merged_by_ruby(&of_host.iter().flat_map(all).collect::<Vec<_>>()) else {
+            return;
+        };
         assert_eq!(imported.resolve(host, &[]), expected, "{host}");
         assert!(expected.len() >= 20, "{host}: {}", expected.len());
     }
@@ -135,104 +226,49 @@ fn import(hierarchy: &Path, table: &Path, data: &str) -> (Imported, Report) {
     (Imported(imported), report.unwrap())
 }
 
-/// Hiera as documented: levels, `lookup_options`, and the strategies first, unique and deep.
-struct Hiera {
-    data: PathBuf,
-    paths: Vec<String>,
+/// Returns Puppet's answers for each tree and node: see `puppet.rb`.
+fn puppet(trees: &Value) -> Option<Vec<Vec<Value>>> {
+    let answers = ruby(&["-e", include_str!("puppet.rb")], &trees.to_string())?;
+    Some(serde_json::from_value(answers).unwrap())
 }
 
-impl Hiera {
-    fn read(directory: &Path, data: &str) -> Self {
-        let hiera = yaml(&directory.join("hiera.yaml"));
-        let levels = hiera["hierarchy"].as_array().unwrap().iter();
-        let public = levels.filter(|level| level["datadir"].as_str().unwrap().ends_with(&format!("/{data}")));
-        let paths = public.flat_map(|level| level["paths"].as_array().unwrap());
-        let paths = paths.map(|path| path.as_str().unwrap().to_owned()).collect();
-        Self { data: directory.join(data), paths }
-    }
-
-    /// Returns the files of a node, highest level first.
-    fn layers(&self, node: &BTreeMap<String, String>, facts: &[(&str, &str)]) -> Vec<Value> {
-        let mut layers = vec![];
-        for path in &self.paths {
-            let mut path = path.clone();
-            node.iter().for_each(|(key, value)| path = path.replace(&format!("%{{{key}}}"), value));
-            facts.iter().for_each(|(key, value)| path = path.replace(&format!("%{{facts.{key}}}"), value));
-            let file = self.data.join(path);
-            if file.is_file() {
-                layers.push(Value::Object(yaml(&file)));
-            }
-        }
-        layers
-    }
-
-    fn strategy<'l>(&self, layers: &'l [Value], key: &str) -> &'l str {
-        let said = layers.iter().find_map(|layer| layer["lookup_options"][key]["merge"]["strategy"].as_str());
-        said.unwrap_or("first")
-    }
-
-    fn everything(&self, layers: &[Value]) -> Map<String, Value> {
-        let keys: BTreeSet<&String> =
-            layers.iter().flat_map(|layer| layer.as_object().unwrap().keys()).collect();
-        let mut all = Map::new();
-        for key in keys.into_iter().filter(|key| *key != "lookup_options") {
-            let found: Vec<&Value> = layers.iter().filter_map(|layer| layer.get(key)).collect();
-            let value = match self.strategy(layers, key) {
-                "first" => found[0].clone(),
-                "unique" => {
-                    let mut once: Vec<&Value> = vec![];
-                    for item in found.iter().flat_map(|list| list.as_array().unwrap()) {
-                        if !once.contains(&item) {
-                            once.push(item);
-                        }
-                    }
-                    json!(once)
-                }
-                "deep" => found
-                    .iter()
-                    .rev()
-                    .skip(1)
-                    .fold((*found.last().unwrap()).clone(), |low, high| deep(high, low)),
-                other => panic!("{key}: {other}"),
-            };
-            all.insert(key.clone(), value);
-        }
-        all
-    }
+/// Reads files by YAML 1.1, as Ansible does too. The last file with a key decides it.
+fn merged_by_ruby(files: &[std::path::PathBuf]) -> Option<Map<String, Value>> {
+    let script = "puts JSON.generate(JSON.parse($stdin.read).map { |file| YAML.load_file(file) || {} }.reduce(:merge))";
+    ruby(&["-rjson", "-ryaml", "-e", script], &json!(files).to_string())?.as_object().cloned()
 }
 
-fn deep(high: &Value, low: Value) -> Value {
-    match (high, low) {
-        (Value::Null, low) => low,
-        (Value::Object(high), Value::Object(mut low)) => {
-            for (key, value) in high {
-                let below = low.get(key).cloned();
-                low.insert(key.clone(), below.map_or_else(|| value.clone(), |below| deep(value, below)));
-            }
-            Value::Object(low)
-        }
-        (Value::Array(high), Value::Array(mut low)) => {
-            low.extend(high.iter().filter(|item| !low.contains(item)).cloned().collect::<Vec<_>>());
-            Value::Array(low)
-        }
-        (high, _) => high.clone(),
+fn ruby(arguments: &[&str], input: &str) -> Option<Value> {
+    if Command::new("puppet").arg("--version").output().is_err() {
+        skipped("puppet", "it is the judge of Hiera");
+        return None;
     }
+    Some(Outcome::of_command(Command::new("ruby").args(arguments), input).ok().json())
 }
 
-fn site_of(node: &str) -> String {
-    node.replace('.', "-")
+fn question(tree: &Path, nodes: &[Value]) -> Value {
+    json!({"hierarchy": tree.join("hiera.yaml"), "data": tree.join("data"), "nodes": nodes})
 }
 
-fn yaml(file: &Path) -> Map<String, Value> {
-    let mut found = Map::new();
-    let bytes = std::fs::read(file).unwrap();
-    each_document(&file.display().to_string(), &bytes, Mode::Lenient, &mut |document| {
-        if let Value::Object(map) = document.value {
-            found = map;
-        }
-    })
-    .unwrap();
-    found
+/// Describes each key that a site has otherwise than Puppet's answer. A description begins with the key and a space.
+fn differences(resolved: &Map<String, Value>, answer: &Value) -> Vec<String> {
+    let expected = answer["values"].as_object().unwrap();
+    let keys: BTreeSet<&String> = expected.keys().chain(resolved.keys()).collect();
+    let differs =
+        |key: &&String| !resolved.get(*key).zip(expected.get(*key)).is_some_and(|(a, b)| same_value(a, b));
+    keys.into_iter()
+        .filter(differs)
+        .map(|key| format!("{key} is {}, not {}", json!(resolved.get(key)), json!(expected.get(key))))
+        .collect()
+}
+
+fn written<'t>(files: impl IntoIterator<Item = (&'t str, &'t str)>) -> tempfile::TempDir {
+    let tree = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        std::fs::create_dir_all(tree.path().join(name).parent().unwrap()).unwrap();
+        std::fs::write(tree.path().join(name), text).unwrap();
+    }
+    tree
 }
 
 /// Returns the rows of a plain CSV, by column.

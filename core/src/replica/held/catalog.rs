@@ -55,7 +55,7 @@ pub struct Change {
 #[derive(Debug)]
 pub(in crate::replica) struct Catalog {
     scopes: BTreeMap<Scope, ScopeState>,
-    labels: LabelIndex,
+    pub(in crate::replica) labels: LabelIndex,
     states: BTreeMap<Document, Arc<DocumentState>>,
     /// These resources show the states of their documents, which are in memory.
     views: RecentViews,

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
+use driftless_core::resolve::Likeness;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{NamespaceInputs, ReadModel, Relevant, SiteFacts};
@@ -149,6 +150,40 @@ pub(crate) async fn resolved(
         facts.into_iter().map(outcome).collect()
     })
     .await
+}
+
+/// Computes the status of each site among some documents, as JSON. It keeps nothing, and costs only these sites.
+pub(crate) async fn statuses_once(api: &Api, views: &[View]) -> Result<Vec<Option<Arc<str>>>, StatusError> {
+    let mut statuses = Vec::with_capacity(views.len());
+    for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()).map(<[View]>::to_vec)
+    {
+        if views[0].document.kind() != Kind::Site {
+            statuses.extend(views.iter().map(|_| None));
+            continue;
+        }
+        let desired = api.desired(views[0].document.namespace()).await?;
+        let read = api.read(move |held| {
+            views.into_iter().map(|site| SiteFacts::of(held, site)).collect::<Result<Vec<_>, _>>()
+        });
+        let sites = read.await?.map_err(StatusError::internal)?;
+        let api = api.clone();
+        let computed = blocking(move || {
+            let sites: Vec<Arc<SiteFacts>> = sites.into_iter().map(Arc::new).collect();
+            let (many, mut alike) = (desired.of_many(), BTreeMap::new());
+            let statuses = sites.iter().map(|facts| {
+                let inputs = many.inputs(facts);
+                let resolve = || Arc::new(Outcome::of(&inputs));
+                let outcome = Likeness::of(&inputs).map_or_else(resolve, |likeness| {
+                    Arc::clone(alike.entry(likeness).or_insert_with(resolve))
+                });
+                let shown = ShownPresence::now(&api, &facts.document);
+                Some(status(&api, &Resolved { facts: Arc::clone(facts), outcome }, &shown).to_string().into())
+            });
+            statuses.collect::<Vec<_>>()
+        });
+        statuses.extend(computed.await?);
+    }
+    Ok(statuses)
 }
 
 impl Cache {

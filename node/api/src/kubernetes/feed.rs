@@ -13,6 +13,7 @@ pub(crate) mod source;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use driftless_core::name::Document;
@@ -50,6 +51,8 @@ pub(crate) struct Feed {
     reached: Mutex<Reached>,
     /// Wakes watches after an update with changes.
     news: signal::Sender<u64>,
+    /// Whether a client has asked to watch it.
+    pub(super) is_watched: AtomicBool,
 }
 
 /// How far a feed is.
@@ -181,6 +184,7 @@ impl Feed {
             source: Turn::default(),
             reached: Mutex::default(),
             news: signal::Sender::new(0),
+            is_watched: AtomicBool::new(false),
         }
     }
 

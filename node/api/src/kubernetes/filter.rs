@@ -2,6 +2,7 @@
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
+use driftless_fleet::held::Held;
 use driftless_identity::caller::{Local, Right};
 use serde_json::{Value, json};
 
@@ -89,6 +90,22 @@ impl Filter {
         let kind = Subject::Documents(Kind::Site);
         let namespace = self.namespace.as_deref().filter(|_| self.subject == kind)?;
         Document::new(Kind::Site, namespace, self.fields.name()?).ok()
+    }
+
+    /// Returns up to `limit` documents that follow a namespace and a name, and that the filter may cover. It reads none of them.
+    pub(super) fn names_after(&self, held: &Held, after: (&str, &str), limit: usize) -> Vec<Document> {
+        let Subject::Documents(kind) = self.subject else { return vec![] };
+        let (namespace, labels) = (self.namespace.as_deref(), self.labels.fixed());
+        let after = after.max((namespace.unwrap_or_default(), ""));
+        let mut names = match labels.is_empty() {
+            true => held.names_after(kind, after.0, after.1, limit),
+            false => held.names(kind, namespace, &labels),
+        };
+        names.retain(|name| {
+            (name.namespace(), name.name()) > after && namespace.is_none_or(|own| own == name.namespace())
+        });
+        names.truncate(limit);
+        names
     }
 
     /// Returns whether the filter has a selector.

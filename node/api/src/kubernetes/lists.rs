@@ -1,5 +1,7 @@
 //! Lists of a feed's objects, in pages, as JSON or as a table.
 
+mod large;
+
 use std::sync::Arc;
 
 use axum::Json;
@@ -42,11 +44,17 @@ pub(super) async fn list(
     let wanted = versions.parse(&query.resource_version)?;
     let exactly = wanted.filter(|_| query.resource_version_match == "Exact");
     let from = Continued::parse(&query.continued)?;
-    feed.catch_up(api, need(api, filter.site()).await).await?;
     // As in Kubernetes, a client that takes any version gets one page. Informers begin in this way.
     let is_any = query.resource_version == "0" && from.is_none();
     let limit = query.limit.filter(|limit| *limit > 0 && !is_any);
-    let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+    let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+    if let Some(limit) = limit.filter(|_| exactly.is_none() && filter.site().is_none())
+        && large::is_due(api, &feed, from.as_ref()).await?
+    {
+        return large::page(api, feed, filter, from, limit, wants_table.then(|| query.rows())).await;
+    }
+    feed.catch_up(api, need(api, filter.site()).await).await?;
+    let limit = limit.unwrap_or(usize::MAX);
     let after = from.as_ref().map(|from| &from.after);
     let mut objects = Vec::new();
     let mut left = 0;
@@ -158,10 +166,8 @@ pub(super) fn shown_as_table(
 
 /// Answers with a JSON list, in parts. So the node never holds all of a long list as text.
 fn json_list(feed: &Feed, versions: Versions, metadata: &Value, objects: Vec<Arc<Object>>) -> Response {
-    let (api_version, kind) = (feed.subject().api_version(), feed.subject().name());
     let opening = feed.opening();
-    let mut text =
-        format!(r#"{{"kind":"{kind}List","apiVersion":"{api_version}","metadata":{metadata},"items":["#);
+    let mut text = list_opening(feed, metadata);
     let mut objects = objects.into_iter().peekable();
     let mut is_over = false;
     let parts = std::iter::from_fn(move || {
@@ -183,6 +189,12 @@ fn json_list(feed: &Feed, versions: Versions, metadata: &Value, objects: Vec<Arc
     });
     let body = Body::from_stream(futures_util::stream::iter(parts));
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+/// Returns the JSON of a list up to its first item.
+fn list_opening(feed: &Feed, metadata: &Value) -> String {
+    let (api_version, kind) = (feed.subject().api_version(), feed.subject().name());
+    format!(r#"{{"kind":"{kind}List","apiVersion":"{api_version}","metadata":{metadata},"items":["#)
 }
 
 /// Start of the next page of a list.

@@ -53,6 +53,15 @@ impl LabelSelector {
         Ok(Self { requirements: requirements.collect::<Result<_, _>>()? })
     }
 
+    /// Returns the labels for which the selector allows one value.
+    pub(crate) fn fixed(&self) -> std::collections::BTreeMap<String, String> {
+        let fixed = |requirement: &Requirement| match &requirement.test {
+            Test::In(values) if values.len() == 1 => Some((requirement.key.clone(), values[0].clone())),
+            _ => None,
+        };
+        self.requirements.iter().filter_map(fixed).collect()
+    }
+
     /// Returns whether the selector matches everything.
     pub(crate) fn is_empty(&self) -> bool {
         self.requirements.is_empty()

@@ -40,6 +40,7 @@ pub(crate) async fn watch(
     let permit = Arc::clone(&api.0.waiters).try_acquire_owned().map_err(|_| {
         StatusError::too_many_requests("this node serves 1024 watches and long polls at a time")
     })?;
+    feed.is_watched.store(true, std::sync::atomic::Ordering::Relaxed);
     let sends_initial = is_true(query.send_initial_events.as_deref());
     let start = api.feeds().versions().parse(&query.resource_version);
     // As in Kubernetes, 0 means the server's own limit.

@@ -249,3 +249,46 @@ async fn namespaces_are_selected_and_watched() {
     let table = rig.get_table("/api/v1/namespaces/acme").await;
     assert_eq!(table["rows"][0]["cells"], json!(["acme", "Active"]));
 }
+
+#[tokio::test]
+async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
+    let rig = Rig::hub();
+    rig.create("profiles", &store_base()).await;
+    for number in 0..20_001 {
+        let country = if number % 1_000 == 7 { "nl" } else { "de" };
+        holds(&rig, Kind::Site, &format!("store-{number}"), site(&format!("store-{number}"), country)).await;
+    }
+    let queries = [
+        "limit=3&labelSelector=country%3Dnl",
+        "limit=700&labelSelector=country!%3Dde",
+        "limit=9&fieldSelector=metadata.name%3Dnone",
+    ];
+    let pages = async |path: &str, query: &str| {
+        let (mut items, mut from) = (vec![], String::new());
+        loop {
+            let mut page = rig.get(&format!("{path}?{query}&continue={from}")).await.json();
+            items.append(page["items"].as_array_mut().unwrap());
+            items.iter_mut().for_each(|item| item["metadata"]["resourceVersion"] = Value::Null);
+            let Some(next) = page["metadata"]["continue"].as_str() else { return items };
+            from = next.to_owned();
+        }
+    };
+    let mut direct = vec![];
+    for query in queries {
+        direct.push(pages("/apis/driftless.dev/v1/sites", query).await);
+    }
+    assert_eq!(direct.iter().map(Vec::len).collect::<Vec<_>>(), [20, 20, 0]);
+    assert_eq!(pages(&SITES.replace("acme", "other"), "limit=5").await, [Value::Null; 0]);
+    let table = rig.get_table(&format!("{SITES}?limit=600")).await;
+    assert_eq!(table["rows"].as_array().unwrap().len(), 500);
+    let feed = rig.api.feed(crate::kubernetes::kinds::Subject::Documents(Kind::Site));
+    assert_eq!(feed.changes().objects(None).count(), 0);
+    // A watch from such a list ends at once. The next list has a version from which one goes on.
+    let informer = Informer::list(&rig, "limit=1").await;
+    let ended = informer.open(&rig).await.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&ended).unwrap()["object"]["code"], 410);
+    assert_eq!(Informer::list(&rig, "limit=1").await.watch(&rig).await, 0);
+    for (query, direct) in queries.into_iter().zip(direct) {
+        assert_eq!(pages(SITES, query).await, direct, "{query}");
+    }
+}

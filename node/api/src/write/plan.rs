@@ -3,7 +3,9 @@
 //! The node merges, validates and limits a request once, and stages nothing. The plan can then be written, as
 //! long as what it was planned on has not changed.
 
-use driftless_content::release::Release;
+use std::collections::BTreeSet;
+
+use driftless_content::release::{CHART, Release};
 use driftless_core::event::Batch;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Precondition, View, Write};
@@ -250,20 +252,38 @@ fn check_preconditions(request: &WriteRequest, current: Option<&View>) -> Result
     if other_uid || other_version { Err(StatusError::conflict(named)) } else { Ok(()) }
 }
 
-/// Returns changes of a release's immutable fields. Only the fields that warn of the release may change.
+/// Returns changes of a release's immutable fields. None of the others changes what a site runs.
 fn changed_for_ever(current: &Value, candidate: &Value) -> Vec<Cause> {
-    const CHANGEABLE: [&str; 2] = ["yanked", "deprecated"];
     let empty = serde_json::Map::new();
     let before = current["spec"].as_object().unwrap_or(&empty);
     let after = candidate["spec"].as_object().unwrap_or(&empty);
-    let mut keys: Vec<&String> = before.keys().chain(after.keys()).collect();
-    keys.sort();
-    keys.dedup();
+    let may_change = |key: &&String| match key.as_str() {
+        "yanked" | "deprecated" => true,
+        // Imports of the first release left these out.
+        "appVersion" | "kubeVersion" | "type" => !before.contains_key(*key),
+        "artifacts" => {
+            without_chart_urls(&current["spec"][key]) == without_chart_urls(&candidate["spec"][key])
+        }
+        _ => false,
+    };
+    let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     keys.into_iter()
-        .filter(|key| !CHANGEABLE.contains(&key.as_str()) && before.get(*key) != after.get(*key))
+        .filter(|key| before.get(*key) != after.get(*key) && !may_change(key))
         .map(|key| Cause {
             field: format!("spec.{key}"),
             message: "a release is immutable; create another, or set yanked or deprecated".to_owned(),
         })
         .collect()
+}
+
+/// Returns artifacts without the places of charts in repositories. A chart may move, because its digest fixes it.
+fn without_chart_urls(artifacts: &Value) -> Vec<Value> {
+    let mut artifacts = artifacts.as_array().cloned().unwrap_or_default();
+    for artifact in artifacts.iter_mut().filter(|artifact| artifact["mediaType"] == CHART) {
+        if artifact["url"].as_str().is_some_and(|url| url.contains("://")) {
+            artifact["url"] = Value::Null;
+        }
+    }
+    artifacts.dedup();
+    artifacts
 }

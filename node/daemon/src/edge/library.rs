@@ -195,7 +195,7 @@ impl EdgeBuilder {
         }
         let joined = driftless_identity::NodeIdentity::exists(&self.options.data_dir);
         if let (false, Some(path)) = (joined, self.token_file) {
-            let token = std::fs::read_to_string(&path);
+            let token = driftless_format::text::read_file(&path);
             let token = token.map_err(|source| EdgeError::TokenFile { path, source })?;
             self.options.join = Some(token.trim().to_owned());
         }

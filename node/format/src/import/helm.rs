@@ -1,5 +1,6 @@
 //! Converts the index of a Helm repository to Apps and Releases.
 
+mod url;
 pub(super) mod version;
 
 use std::collections::BTreeMap;
@@ -9,8 +10,8 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::helm::version::{Version, release_suffix};
-use super::{Import, ImportError, text};
-use crate::yaml::{Mode, each_document};
+use super::{Import, ImportError, Problem, text};
+use crate::yaml::{self, Dialect, Mode, ParsedDocument, Sink};
 
 const CHART_MEDIA_TYPE: &str = "application/vnd.cncf.helm.chart.content.v1.tar+gzip";
 const HELM_INDEX: &str = "index of a Helm repository";
@@ -19,32 +20,71 @@ const HELM_INDEX: &str = "index of a Helm repository";
 struct Release {
     version: Version,
     text: String,
+    /// Empty if the index has none.
     digest: String,
     created: Option<Timestamp>,
     deprecated: bool,
     description: Option<String>,
-    artifacts: Vec<Value>,
+    urls: Vec<String>,
+    /// Further fields of the spec.
+    kept: Vec<(&'static str, String)>,
 }
 
-pub(super) fn import(import: &mut Import<'_>, bytes: &[u8]) -> Result<(), ImportError> {
-    let mut indexes = Vec::new();
-    each_document(import.name, bytes, Mode::Lenient, &mut |document| indexes.push(document.value))?;
-    for index in &indexes {
-        let entries = index.get("entries").and_then(Value::as_object);
-        let entries =
-            entries.ok_or_else(|| import.not_that(HELM_INDEX, "it has no mapping named entries"))?;
-        for (chart, versions) in entries {
-            let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
-            chart_to_app(import, chart, versions);
+/// The entries of an index, by chart. Each is reduced as it is read, because most of an index is of no use here.
+struct Index<'i, 'a> {
+    import: &'i Import<'a>,
+    charts: BTreeMap<String, Vec<Result<Release, Problem>>>,
+    /// Why the input is no index.
+    fault: Option<&'static str>,
+    is_empty: bool,
+}
+
+impl Sink for Index<'_, '_> {
+    fn depth(&self) -> usize {
+        3
+    }
+
+    fn part(&mut self, keys: &[&str], value: Value) -> Option<Value> {
+        let ["entries", chart, ""] = keys else { return Some(value) };
+        self.charts.entry((*chart).to_owned()).or_default().push(read(self.import, chart, &value));
+        None
+    }
+
+    fn document(&mut self, document: ParsedDocument) {
+        self.is_empty = false;
+        let Some(charts) = document.value["entries"].as_object() else {
+            return self.fault = Some("it has no mapping named entries");
+        };
+        for (chart, versions) in charts {
+            let entries = self.charts.entry(chart.clone()).or_default();
+            match versions {
+                Value::Array(versions) => {
+                    entries.extend(versions.iter().map(|entry| read(self.import, chart, entry)))
+                }
+                Value::Null => {}
+                _ => entries.push(Err(Problem {
+                    at: format!("chart {chart}"),
+                    why: "its versions are no list".to_owned(),
+                })),
+            }
         }
     }
-    if indexes.is_empty() {
-        return Err(import.not_that(HELM_INDEX, "it is empty"));
+}
+
+pub(super) fn import(import: &mut Import<'_>, text: String) -> Result<(), ImportError> {
+    let mut index = Index { import, charts: BTreeMap::new(), fault: None, is_empty: true };
+    yaml::read(import.name, &text, Dialect::Of(Mode::Lenient), &mut index)?;
+    drop(text);
+    if let Some(why) = index.fault.or(index.is_empty.then_some("it is empty")) {
+        return Err(import.not_that(HELM_INDEX, why));
+    }
+    for (chart, versions) in index.charts {
+        chart_to_app(import, &chart, versions);
     }
     Ok(())
 }
 
-fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: &[Value]) {
+fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: Vec<Result<Release, Problem>>) {
     if let Err(why) = import.check_name(Kind::App, chart) {
         let count = versions.len();
         import.refuse(count, format!("chart {chart}"), format!("{why}; {count} versions not imported"));
@@ -54,9 +94,9 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: &[Value]) {
     // input.
     let mut releases: BTreeMap<String, Release> = BTreeMap::new();
     for entry in versions {
-        let release = match read(import, chart, entry) {
+        let release = match entry.and_then(|release| with_digest(import, chart, release)) {
             Ok(release) => release,
-            Err((at, why)) => {
+            Err(Problem { at, why }) => {
                 import.refuse(1, at, why);
                 continue;
             }
@@ -81,9 +121,11 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: &[Value]) {
     // Releases come before the App, whose channels name them.
     for release in releases.values() {
         let name = release_name(chart, release);
-        let mut spec = json!({
-            "app": chart, "version": release.text, "digest": release.digest, "artifacts": release.artifacts,
-        });
+        let artifact = |url| json!({"mediaType": CHART_MEDIA_TYPE, "digest": release.digest, "url": url});
+        let artifacts: Vec<Value> = release.urls.iter().map(artifact).collect();
+        let mut spec =
+            json!({"app": chart, "version": release.text, "digest": release.digest, "artifacts": artifacts});
+        release.kept.iter().for_each(|(field, text)| spec[field] = Value::from(text.as_str()));
         if let Some(created) = release.created {
             spec["created"] = Value::from(created.to_string());
         }
@@ -97,8 +139,8 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: &[Value]) {
     }
 }
 
-/// Writes the App with two channels: `stable` is the newest version that is no prerelease, `beta` the newest
-/// of all.
+/// Writes the App with the channels for a new app: `stable` is the newest version that is no prerelease, `beta` the
+/// newest of all.
 fn emit_app(import: &mut Import<'_>, chart: &str, releases: &BTreeMap<String, Release>) {
     // Versions that differ only in build metadata are ordered by their text.
     let newest = |of: &dyn Fn(&Release) -> bool| {
@@ -125,44 +167,71 @@ fn emit_app(import: &mut Import<'_>, chart: &str, releases: &BTreeMap<String, Re
     import.emit(Kind::App, chart, Map::new(), vec![("spec", spec)]);
 }
 
-fn read(import: &Import<'_>, chart: &str, entry: &Value) -> Result<Release, (String, String)> {
-    let version = text(&entry["version"]).unwrap_or_default();
-    let fail = |why: String| (format!("chart {chart} {version}"), why);
+fn read(import: &Import<'_>, chart: &str, entry: &Value) -> Result<Release, Problem> {
+    let filled = |field: &str| text(&entry[field]).filter(|text| !text.is_empty());
+    let version = filled("version").unwrap_or_default();
+    let fail = |why: String| Problem { at: format!("chart {chart} {version}"), why };
     let parsed = Version::parse(&version).map_err(|error| fail(error.to_string()))?;
-    let digest = text(&entry["digest"])
-        .ok_or_else(|| fail("it has no digest, so its content cannot be checked".to_owned()))?;
-    let hex = digest.strip_prefix("sha256:").unwrap_or(&digest).to_ascii_lowercase();
-    if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(fail(format!("the digest {digest:?} is not 64 hexadecimal digits of SHA-256")));
-    }
-    let digest = format!("sha256:{hex}");
-    let created = match text(&entry["created"]) {
-        None => None,
-        Some(created) => Some(
-            created.parse().map_err(|_| fail(format!("created is {created:?}, not a time of RFC 3339")))?,
-        ),
-    };
-    let urls = entry["urls"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut artifacts = Vec::with_capacity(urls.len());
-    for url in urls {
-        let url = text(url).ok_or_else(|| fail("one of its urls is not a text".to_owned()))?;
-        let url = absolute(import, url).map_err(&fail)?;
-        artifacts.push(json!({"mediaType": CHART_MEDIA_TYPE, "digest": digest, "url": url}));
-    }
-    if artifacts.is_empty() {
+    let digest = filled("digest").map(|digest| {
+        let lower = digest.to_ascii_lowercase();
+        let hex = lower.strip_prefix("sha256:").unwrap_or(&lower);
+        let is_digest = hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let wrong = || fail(format!("the digest {digest:?} is not 64 hexadecimal digits of SHA-256"));
+        is_digest.then(|| format!("sha256:{hex}")).ok_or_else(wrong)
+    });
+    let digest = digest.transpose()?.unwrap_or_default();
+    let created = filled("created").map(|created| {
+        let why = format!("created is {created:?}, not a time of RFC 3339 such as 2026-01-31T10:00:00Z");
+        created.parse().map_err(|_| fail(why))
+    });
+    let created = created.transpose()?;
+    let urls = entry["urls"].as_array().into_iter().flatten().map(|url| {
+        let url = text(url).filter(|url| !url.is_empty()).ok_or("one of its urls is not a text")?;
+        url::resolve(import.options.repository.as_deref(), &url)
+    });
+    let urls: Vec<String> = urls.collect::<Result<_, _>>().map_err(fail)?;
+    if urls.is_empty() {
         return Err(fail("it has no urls".to_owned()));
     }
+    let deprecated = match filled("deprecated").map(|word| word.to_ascii_lowercase()).as_deref() {
+        None | Some("false" | "no" | "off") => false,
+        Some("true" | "yes" | "on") => true,
+        Some(other) => return Err(fail(format!("deprecated is {other:?}, neither true nor false"))),
+    };
+    let is_library = filled("type").is_some_and(|word| word.eq_ignore_ascii_case("library"));
+    let kept = ["appVersion", "kubeVersion"].into_iter().filter_map(|field| Some((field, filled(field)?)));
+    let kept = kept.chain(is_library.then(|| ("type", "library".to_owned()))).collect();
+    let description = text(&entry["description"]);
     let release = Release {
         version: parsed,
+        text: version.clone(),
         digest,
         created,
-        deprecated: entry["deprecated"] == true,
-        description: text(&entry["description"]),
-        artifacts,
-        text: version.clone(),
+        deprecated,
+        description,
+        urls,
+        kept,
     };
     import.check_name(Kind::Release, &release_name(chart, &release)).map_err(fail)?;
     Ok(release)
+}
+
+/// Gives a release the digest of the first URL that answers, if the index has none.
+fn with_digest(import: &Import<'_>, chart: &str, release: Release) -> Result<Release, Problem> {
+    if !release.digest.is_empty() {
+        return Ok(release);
+    }
+    let mut why =
+        "it has no digest, so it is left out; --fetch downloads the chart and computes one".to_owned();
+    for (fetch, url) in
+        import.extras.fetch.iter().flat_map(|fetch| release.urls.iter().map(move |url| (fetch, url)))
+    {
+        match fetch(&release_name(chart, &release), url) {
+            Ok(digest) => return Ok(Release { digest, ..release }),
+            Err(failure) => why = format!("it has no digest, and {failure}"),
+        }
+    }
+    Err(Problem { at: format!("chart {chart} {}", release.text), why })
 }
 
 fn release_name(chart: &str, release: &Release) -> String {
@@ -172,16 +241,4 @@ fn release_name(chart: &str, release: &Release) -> String {
 /// Sort key of publications. Those without a time come last, and the digest breaks ties.
 fn published(release: &Release) -> (bool, Option<Timestamp>, &str) {
     (release.created.is_none(), release.created, &release.digest)
-}
-
-fn absolute(import: &Import<'_>, url: String) -> Result<String, String> {
-    if url.contains("://") {
-        return Ok(url);
-    }
-    match &import.options.repository {
-        Some(repository) => {
-            Ok(format!("{}/{}", repository.trim_end_matches('/'), url.trim_start_matches('/')))
-        }
-        None => Err(format!("its address {url:?} is relative; --repository URL tells where it starts")),
-    }
 }

@@ -1,50 +1,98 @@
 //! Converts Kubernetes nodes, and tables of machines, to Machines.
 
 use std::collections::BTreeSet;
-use std::io::Read;
 
 use driftless_core::name::Kind;
 use serde_json::{Map, Value, json};
 
+use super::table::{Table, has_column, whole_number};
 use super::{Import, ImportError, text};
-use crate::yaml::{Mode, each_document};
+use crate::yaml::{self, Dialect, Mode, ParsedDocument, Sink};
 
-const COLUMNS: [&str; 5] = ["sn", "cpu_milli", "memory_mib", "gpu", "model"];
+/// The columns of a table of machines, and what each becomes. A table needs the first three.
+const COLUMNS: [(&str, &str); 5] = [
+    ("sn", "name"),
+    ("cpu_milli", "spec.capacity.cpu"),
+    ("memory_mib", "spec.capacity.memory"),
+    ("gpu", "spec.gpu"),
+    ("model", "spec.model"),
+];
 const MACHINE_TABLE: &str = "table of machines";
 
-pub(super) fn is_header(columns: &[&str]) -> bool {
-    COLUMNS.iter().take(3).all(|wanted| columns.contains(wanted))
+pub(super) fn is_header(columns: &[String]) -> bool {
+    COLUMNS.iter().take(3).all(|(wanted, _)| has_column(columns, wanted))
 }
 
-/// Reads Nodes from single documents, a NodeList or a List.
-pub(super) fn import_nodes(import: &mut Import<'_>, bytes: &[u8]) -> Result<(), ImportError> {
+/// Reads Nodes from single documents, a NodeList or a List. An object without a kind counts as a Node.
+pub(super) fn import_nodes(import: &mut Import<'_>, text: String) -> Result<(), ImportError> {
+    let mut nodes = Nodes::default();
+    yaml::read(import.name, &text, Dialect::Of(Mode::Lenient), &mut nodes)?;
+    drop(text);
     let mut seen = BTreeSet::new();
-    let name = import.name;
-    each_document(name, bytes, Mode::Lenient, &mut |document| {
-        let at = format!("{name}:{}", document.line);
-        let kind = document.value["kind"].as_str().unwrap_or_default();
-        match (kind, document.value["items"].as_array()) {
-            ("NodeList" | "List", Some(items)) => {
-                for (index, item) in items.iter().enumerate() {
-                    let kind = item["kind"].as_str().unwrap_or(if kind == "NodeList" { "Node" } else { "" });
-                    node(import, &format!("{at} items[{index}]"), kind, item, &mut seen);
-                }
-            }
-            (kind, _) => node(import, &at, kind, &document.value, &mut seen),
+    for Node { at, kind, name, body } in nodes.whole {
+        if !matches!(kind.as_str(), "Node" | "") {
+            import.refuse(1, at, format!("only Nodes become Machines, found {kind:?}"));
+        } else if let Some(name) = machine_name(import, &at, &name, &mut seen) {
+            let body: Vec<(&str, Value)> = serde_json::from_str(&body).expect("a node is kept as JSON");
+            import.emit(Kind::Machine, &name, Map::new(), body);
         }
-    })?;
+    }
     Ok(())
 }
 
-fn node(import: &mut Import<'_>, at: &str, kind: &str, node: &Value, seen: &mut BTreeSet<String>) {
-    if kind != "Node" {
-        let found = if kind.is_empty() { "it has no kind" } else { kind };
-        return import.refuse(1, at, format!("only Nodes become Machines, found {found:?}"));
+/// The nodes of an input. kubectl prints the kind of a list behind its items, so these wait for its end.
+#[derive(Default)]
+struct Nodes {
+    whole: Vec<Node>,
+    items: Vec<Node>,
+}
+
+/// What a Machine needs of a Node.
+struct Node {
+    at: String,
+    kind: String,
+    name: String,
+    /// Spec and status as JSON, which takes a tenth of the memory of a tree.
+    body: String,
+}
+
+impl Sink for Nodes {
+    fn depth(&self) -> usize {
+        2
     }
-    let Some(name) = machine_name(import, at, &text(&node["metadata"]["name"]).unwrap_or_default(), seen)
-    else {
-        return;
-    };
+
+    fn part(&mut self, keys: &[&str], value: Value) -> Option<Value> {
+        if keys != ["items", ""] {
+            return Some(value);
+        }
+        self.items.push(Node::of(String::new(), &value));
+        None
+    }
+
+    fn document(&mut self, ParsedDocument { value, file, line }: ParsedDocument) {
+        let at = format!("{file}:{line}");
+        let Some(rest) = value["items"].as_array().or(value.as_array()) else {
+            return self.whole.push(Node::of(at, &value));
+        };
+        self.items.extend(rest.iter().map(|item| Node::of(String::new(), item)));
+        let kind = value["kind"].as_str().map_or("", |kind| kind.trim_end_matches("List"));
+        for (index, item) in self.items.drain(..).enumerate() {
+            let kind = if item.kind.is_empty() { kind.to_owned() } else { item.kind };
+            self.whole.push(Node { at: format!("{at} items[{index}]"), kind, ..item });
+        }
+    }
+}
+
+impl Node {
+    fn of(at: String, node: &Value) -> Self {
+        let [kind, name] =
+            [&node["kind"], &node["metadata"]["name"]].map(|value| text(value).unwrap_or_default());
+        Self { at, kind, name, body: json!(body(node)).to_string() }
+    }
+}
+
+/// Returns the spec and the status of a node's Machine.
+fn body(node: &Value) -> Vec<(&'static str, Value)> {
     let status = &node["status"];
     let labels = &node["metadata"]["labels"];
     let info = &status["nodeInfo"];
@@ -80,14 +128,15 @@ fn node(import: &mut Import<'_>, at: &str, kind: &str, node: &Value, seen: &mut 
     if let Some(conditions) = status["conditions"].as_array() {
         body.push(("status", readiness(conditions)));
     }
-    import.emit(Kind::Machine, &name, Map::new(), body);
+    body
 }
 
 /// Returns the conditions that change with a node's state, without the fields that change with every
 /// heartbeat.
 fn readiness(conditions: &[Value]) -> Value {
+    let is_true = |status: &Value| text(status).is_some_and(|status| status.eq_ignore_ascii_case("true"));
     let ready =
-        conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+        conditions.iter().any(|condition| condition["type"] == "Ready" && is_true(&condition["status"]));
     let kept: Vec<Value> = conditions
         .iter()
         .map(|condition| {
@@ -118,30 +167,34 @@ fn gpus(capacity: &Value) -> Option<u64> {
 }
 
 /// Reads `sn,cpu_milli,memory_mib,gpu,model`, in any order, row by row.
-pub(super) fn import_csv(import: &mut Import<'_>, reader: &mut dyn Read) -> Result<(), ImportError> {
-    let mut rows = csv::Reader::from_reader(reader);
-    let header = match rows.headers() {
-        Ok(header) => header.clone(),
-        Err(error) => return import.csv_failure(error),
+pub(super) fn import_csv(import: &mut Import<'_>, text: &str) -> Result<(), ImportError> {
+    let Some(table) = Table::find(text, is_header) else {
+        let (found, wanted) =
+            (Table::guess(text).map(|table| table.listed()), COLUMNS.map(|(name, _)| name).join(", "));
+        let why =
+            found.map_or("it is empty".to_owned(), |found| format!("its columns are {found}, not {wanted}"));
+        return Err(import.not_that(MACHINE_TABLE, why));
     };
-    let header: Vec<&str> =
-        header.iter().map(|column| column.trim_start_matches('\u{feff}').trim()).collect();
-    if !is_header(&header) {
-        return Err(import.not_that(MACHINE_TABLE, format!("its columns are {header:?}, not {COLUMNS:?}")));
+    let places = COLUMNS.map(|(name, _)| table.column(name));
+    let mut uses = vec![vec![]; table.columns.len()];
+    for (at, (_, what)) in places.iter().zip(COLUMNS) {
+        at.iter().for_each(|at| uses[*at].push(what.to_owned()));
     }
-    let column = |wanted: &str| header.iter().position(|column| *column == wanted);
+    table.report(import, import.name, &uses);
     let mut seen = BTreeSet::new();
-    let mut row = csv::StringRecord::new();
-    while import.next_row(&mut rows, &mut row)? {
-        let at = format!("{}:{}", import.name, row.position().map_or(0, csv::Position::line));
+    for row in table.rows() {
+        let at = format!("{}:{}", import.name, row.line);
         let field = |wanted: &str| {
-            column(wanted).and_then(|column| row.get(column)).map(str::trim).unwrap_or_default()
+            let place = COLUMNS.iter().zip(places).find_map(|((name, _), at)| at.filter(|_| *name == wanted));
+            place.map_or("", |at| &row.cells[at])
         };
         let number = |wanted: &str| match field(wanted) {
             "" => Ok(None),
-            text => {
-                text.parse::<u64>().map(Some).map_err(|_| format!("{wanted} is {text:?}, not a whole number"))
-            }
+            text => whole_number(text).parse::<u64>().map(Some).map_err(|_| {
+                format!(
+                    "{wanted} is {text:?}, not a whole number of digits alone, without separators and units"
+                )
+            }),
         };
         let numbers = (number("cpu_milli"), number("memory_mib"), number("gpu"));
         let (cpu, memory, gpu) = match numbers {

@@ -1,216 +1,308 @@
-//! Converts tables of store locations to Sites.
+//! Converts tables of stores to Sites, as a [`Mapping`] says.
+//!
+//! It reads the rows twice. The first pass finds names and labels that collide, and the country of the table.
 
-use std::collections::BTreeSet;
-use std::io::Read;
+mod places;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Kind;
 use serde_json::{Map, Value, json};
 
-use super::region::{is_canadian_postal_code, us_state};
-use super::{Import, ImportError};
+use super::labels::{Labels, latin};
+use super::mapping::{Columns, Mapping};
+use super::table::{Row, Table, has_column, whole_number};
+use super::{Import, ImportError, some_of};
+use places::{Address, Places};
 
-const ID_COLUMNS: [&str; 7] = ["store_number", "clientkey", "store_id", "store_no", "site_id", "site", "id"];
-const PLACE_COLUMNS: [&str; 4] = ["city", "state", "country", "region"];
-/// Columns that are copied to annotations. Columns that change with every scrape are left out.
-const KEPT_COLUMNS: [&str; 13] = [
-    "name",
-    "brand",
-    "address",
-    "street",
-    "location",
-    "city",
-    "zip",
-    "state",
-    "country",
-    "timezone",
-    "latitude",
-    "longitude",
-    "phone",
-];
 const ANNOTATION_PREFIX: &str = "import.driftless.dev/";
-const LABEL_BYTES_MAX: usize = 63;
 const SITE_TABLE: &str = "table of stores";
-
-pub(super) fn is_header(columns: &[&str]) -> bool {
-    columns.iter().any(|column| ID_COLUMNS.contains(&normal(column).as_str()))
-        && columns.iter().any(|column| PLACE_COLUMNS.contains(&normal(column).as_str()))
-}
+/// The labels and the annotation that tell a store's region.
+const REGION: &str = "region";
+const COUNTRY: &str = "country";
+const STATE: &str = "state";
+const ZIP: &str = "zip";
 
 /// Makes a Site from each row. Its name is `<prefix>-<number>`, so it stays stable in later tables.
-pub(super) fn import(import: &mut Import<'_>, reader: &mut dyn Read) -> Result<(), ImportError> {
-    let mut rows = csv::Reader::from_reader(reader);
-    let header = match rows.headers() {
-        Ok(header) => Header { columns: header.iter().map(normal).collect() },
-        Err(error) => return import.csv_failure(error),
+pub(super) fn import(import: &mut Import<'_>, text: &str) -> Result<(), ImportError> {
+    let (options, mapping) = (import.options, &import.extras.mapping);
+    let is_header = |columns: &[String]| {
+        options.id_column.as_ref().map_or(mapping.has_name(columns), |name| has_column(columns, name))
     };
-    let id = id_column(import, &header)?;
-    let region = match &import.options.region_column {
-        Some(name) => Some(header.column(name).ok_or_else(|| ImportError::Option {
-            option: "--region-column",
-            why: format!("names {name:?}, the table has {}", header.columns.join(", ")),
-        })?),
-        None => None,
-    };
-    let mut seen = BTreeSet::new();
-    let mut row = csv::StringRecord::new();
-    while import.next_row(&mut rows, &mut row)? {
-        let place = Place::new(import, &header, &row, region);
-        let site = site_name(import, row.get(id).unwrap_or_default().trim(), &mut seen);
-        match (site, place) {
-            (Ok(name), Ok(place)) => {
-                let mut metadata = Map::new();
-                metadata.insert("labels".to_owned(), place.labels(import));
-                metadata.insert("annotations".to_owned(), annotations(&header, &row));
-                let spec = json!({"region": place.region});
-                import.emit(Kind::Site, &name, metadata, vec![("spec", spec)]);
-            }
-            (Err(why), _) | (_, Err(why)) => {
-                let line = row.position().map_or(0, csv::Position::line);
-                import.refuse(1, format!("{}:{line}", import.name), why);
-            }
+    let table = Table::find(text, is_header).or_else(|| Table::guess(text));
+    let table = table.ok_or_else(|| import.not_that(SITE_TABLE, "it is empty"))?;
+    let plan = Plan::new(import, &table)?;
+    table.report(import, import.name, &plan.uses(&table));
+    let mut stores = Stores::new(&plan, options.labels.get(COUNTRY));
+    table.rows().for_each(|row| stores.learn(import, &plan.emptied(row)));
+    stores.places.settle();
+    for (key, labels) in &stores.labels {
+        labels
+            .collisions()
+            .for_each(|texts| import.note(format!("the label {key} keeps these apart: {texts}")));
+    }
+    for row in table.rows() {
+        let row = plan.emptied(row);
+        if let Err(why) = stores.emit(import, &row) {
+            import.refuse(1, format!("{}:{}", import.name, row.line), why);
         }
+    }
+    if !stores.guessed.is_empty() {
+        let guessed = stores.guessed.iter().map(|(country, rows)| format!("{country} for {rows}"));
+        import.note(format!(
+            "states and postal codes tell the country of rows without one: {}",
+            some_of(guessed, 10)
+        ));
     }
     Ok(())
 }
 
-struct Header {
-    columns: Vec<String>,
+/// A mapping, with the places of its columns in one table.
+struct Plan<'m> {
+    mapping: &'m Mapping,
+    name: usize,
+    /// The columns of each label. The region counts as one.
+    labels: BTreeMap<&'m str, Vec<usize>>,
+    annotations: BTreeMap<&'m str, usize>,
+    /// Whether the name of a country goes before `--region`.
+    country_is_region: bool,
+    /// By label, the value of each other spelling.
+    spellings: BTreeMap<(&'m str, String), &'m str>,
 }
 
-impl Header {
-    fn column(&self, wanted: &str) -> Option<usize> {
-        let wanted = normal(wanted);
-        self.columns.iter().position(|column| *column == wanted)
-    }
-
-    fn field<'r>(&self, row: &'r csv::StringRecord, wanted: &str) -> &'r str {
-        self.column(wanted).and_then(|column| row.get(column)).map(str::trim).unwrap_or_default()
-    }
-}
-
-/// Location of a store.
-struct Place {
-    region: String,
-    country: String,
-    state: String,
-    city: String,
-}
-
-impl Place {
-    fn new(
-        import: &Import<'_>,
-        header: &Header,
-        row: &csv::StringRecord,
-        region: Option<usize>,
-    ) -> Result<Self, String> {
-        let field = |name| header.field(row, name);
-        let state =
-            Some(field("state")).filter(|state| !state.is_empty()).unwrap_or_else(|| field("state_name"));
-        let us_state = us_state(state).or_else(|| us_state(field("state_name")));
-        // A table without a country column is about one country, unless an address shows another.
-        let country = match field("country") {
-            "" if us_state.is_some() => "us".to_owned(),
-            "" if is_canadian_postal_code(field("zip")) => "ca".to_owned(),
-            country if ["US", "USA", "UNITED STATES"].contains(&country.to_uppercase().as_str()) => {
-                "us".to_owned()
+impl<'m> Plan<'m> {
+    fn new(import: &Import<'m>, table: &Table<'_>) -> Result<Self, ImportError> {
+        let (options, mapping) = (import.options, &import.extras.mapping);
+        let find = |option: &'static str, flag: Option<&String>, columns: &Columns| match (flag, columns) {
+            (Some(name), _) | (None, Columns::One(name)) => {
+                table.column(name).map(|at| vec![at]).ok_or_else(|| {
+                    let option = if flag.is_some() { option } else { "the mapping" };
+                    ImportError::Option {
+                        option,
+                        why: format!("names {name:?}, the table has {}", table.listed()),
+                    }
+                })
             }
-            country => label_value(country),
+            (None, Columns::Any(names)) => Ok(names
+                .iter()
+                .filter(|name| !has_column(&mapping.ignore, name))
+                .filter_map(|name| table.column(name))
+                .collect()),
         };
-        let named =
-            region.and_then(|column| row.get(column)).map(label_value).filter(|region| !region.is_empty());
-        let derived = match (country.as_str(), us_state) {
-            ("us", Some((_, region))) => region.to_owned(),
-            (country, _) => country.to_owned(),
+        let name = find("--id-column", options.id_column.as_ref(), &mapping.name)?
+            .first()
+            .copied()
+            .ok_or_else(|| {
+                let (columns, known) = (table.listed(), some_of(mapping.name.names(), 7));
+                import.not_that(
+                    SITE_TABLE,
+                    format!("none of its columns ({columns}) is {known}; --id-column names it"),
+                )
+            })?;
+        let countries = mapping.labels.get(COUNTRY).map_or(&[][..], Columns::names);
+        let country_is_region =
+            countries.iter().position(|name| table.column(name).is_some()).is_none_or(|rank| rank == 0);
+        let mut plan = Self {
+            mapping,
+            name,
+            country_is_region,
+            labels: BTreeMap::new(),
+            annotations: BTreeMap::new(),
+            spellings: BTreeMap::new(),
         };
-        let derived = Some(derived).filter(|region| !region.is_empty());
-        let region = named.or(derived).or_else(|| import.options.region.clone());
-        let region = region.ok_or("nothing tells its region; --region or --region-column would")?;
-        let state = match us_state {
-            Some((code, _)) if country == "us" => label_value(code),
-            _ => label_value(state),
-        };
-        Ok(Self { region, country, state, city: label_value(field("city")) })
-    }
-
-    fn labels(&self, import: &Import<'_>) -> Value {
-        let own = [
-            ("region", &self.region),
-            ("country", &self.country),
-            ("state", &self.state),
-            ("city", &self.city),
-        ];
-        let mut labels: Map<String, Value> = own
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty())
-            .map(|(key, value)| (key.to_owned(), Value::from(value.as_str())))
-            .collect();
-        labels.extend(
-            import.options.labels.iter().map(|(key, value)| (key.clone(), Value::from(value.as_str()))),
-        );
-        Value::Object(labels)
-    }
-}
-
-fn id_column(import: &Import<'_>, header: &Header) -> Result<usize, ImportError> {
-    let wanted: Vec<&str> = match &import.options.id_column {
-        Some(name) => vec![name],
-        None => ID_COLUMNS.to_vec(),
-    };
-    wanted.iter().find_map(|name| header.column(name)).ok_or_else(|| {
-        let columns = header.columns.join(", ");
-        match &import.options.id_column {
-            Some(name) => ImportError::Option {
-                option: "--id-column",
-                why: format!("names {name:?}, the table has {columns}"),
-            },
-            None => import.not_that(
-                SITE_TABLE,
-                format!("none of its columns ({columns}) is {}; --id-column names it", ID_COLUMNS.join(", ")),
-            ),
+        let region = mapping.labels.get(REGION).unwrap_or(&mapping.region);
+        plan.labels.insert(REGION, find("--region-column", options.region_column.as_ref(), region)?);
+        for (key, columns) in mapping.labels.iter().filter(|(key, _)| *key != REGION) {
+            plan.labels.insert(key, find("", None, columns)?);
         }
-    })
+        for (key, columns) in &mapping.annotations {
+            plan.annotations.extend(find("", None, columns)?.first().map(|at| (key.as_str(), *at)));
+        }
+        for (key, values) in &mapping.values {
+            for (value, spellings) in values {
+                plan.spellings.extend(
+                    spellings.iter().map(|text| ((key.as_str(), text.to_lowercase()), value.as_str())),
+                );
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Describes what each column becomes.
+    fn uses(&self, table: &Table<'_>) -> Vec<Vec<String>> {
+        let mut uses = vec![vec![]; table.columns.len()];
+        uses[self.name].push("name".to_owned());
+        for (key, columns) in &self.labels {
+            let what = if *key == REGION { REGION.to_owned() } else { format!("label {key}") };
+            for (rank, at) in columns.iter().enumerate() {
+                uses[*at].push(if rank == 0 { what.clone() } else { format!("{what} where that is empty") });
+            }
+        }
+        self.annotations
+            .iter()
+            .for_each(|(key, at)| uses[*at].push(format!("annotation {}", annotation_key(key))));
+        for (uses, column) in uses.iter_mut().zip(&table.columns) {
+            if uses.is_empty() && has_column(&self.mapping.ignore, column) {
+                uses.push("ignored".to_owned());
+            }
+        }
+        uses
+    }
+
+    fn emptied(&self, mut row: Row) -> Row {
+        let is_empty =
+            |cell: &&mut String| self.mapping.empty.iter().any(|word| cell.eq_ignore_ascii_case(word));
+        row.cells.iter_mut().filter(is_empty).for_each(String::clear);
+        row
+    }
+
+    /// Returns the cells of a label that have a value.
+    fn cells<'r>(&self, row: &'r Row, key: &str) -> Vec<&'r str> {
+        let cells = self.labels.get(key).into_iter().flatten().map(|at| row.cells[*at].as_str());
+        cells.filter(|cell| !cell.is_empty()).collect()
+    }
+
+    /// Returns the text of a label in the mapping's spelling, or an empty one.
+    fn text<'r>(&'r self, row: &'r Row, key: &'m str) -> &'r str {
+        let text = self.cells(row, key).first().copied().unwrap_or_default();
+        self.spellings.get(&(key, text.to_lowercase())).unwrap_or(&text)
+    }
+
+    fn address<'r>(&'r self, row: &'r Row) -> Address<'r> {
+        let postal_code = self.annotations.get(ZIP).map_or("", |at| &row.cells[*at]);
+        Address { country: self.text(row, COUNTRY), states: self.cells(row, STATE), postal_code }
+    }
+
+    fn annotations(&self, row: &Row) -> Map<String, Value> {
+        let filled = self
+            .annotations
+            .iter()
+            .map(|(key, at)| (*key, &row.cells[*at]))
+            .filter(|(_, text)| !text.is_empty());
+        let entry = |(key, text): (&str, &String)| {
+            let number = text.replace(',', ".").replace('−', "-");
+            let is_number =
+                self.mapping.numbers.iter().any(|other| other == key) && number.parse::<f64>().is_ok();
+            (annotation_key(key), Value::from(if is_number { number } else { text.clone() }))
+        };
+        filled.map(entry).collect()
+    }
 }
 
-/// Makes the name from the number as written, in lower case. Dropping characters could give two stores one
-/// name.
-fn site_name(import: &Import<'_>, id: &str, seen: &mut BTreeSet<String>) -> Result<String, String> {
-    if id.is_empty() {
-        return Err("the store has no number".to_owned());
+/// What the rows of a table have in common.
+struct Stores<'p> {
+    plan: &'p Plan<'p>,
+    /// The line that has each name, and whether its number needed no conversion.
+    names: BTreeMap<String, (usize, bool)>,
+    labels: BTreeMap<&'p str, Labels>,
+    places: Places<'p>,
+    /// The number of rows whose country was guessed, by country.
+    guessed: BTreeMap<&'p str, usize>,
+}
+
+impl<'p> Stores<'p> {
+    fn new(plan: &'p Plan<'p>, country: Option<&'p String>) -> Self {
+        let places = Places::new(plan.mapping, country.map(String::as_str));
+        Self { plan, names: BTreeMap::new(), labels: BTreeMap::new(), places, guessed: BTreeMap::new() }
     }
+
+    fn learn(&mut self, import: &Import<'_>, row: &Row) {
+        let number = &row.cells[self.plan.name];
+        if let Ok(name) = site_name(import, number) {
+            // A store keeps its name when a later table brings a number that converts to the same.
+            let is_exact = name.ends_with(&number.to_lowercase());
+            let first = self.names.entry(name).or_insert((row.line, is_exact));
+            if is_exact && !first.1 {
+                *first = (row.line, is_exact);
+            }
+        }
+        for key in self.plan.labels.keys() {
+            let text = self.plan.text(row, key);
+            if !text.is_empty() {
+                self.labels.entry(key).or_default().add(text);
+            }
+        }
+        self.places.learn(&self.plan.address(row));
+    }
+
+    fn emit(&mut self, import: &mut Import<'_>, row: &Row) -> Result<(), String> {
+        let number = &row.cells[self.plan.name];
+        let name = site_name(import, number)?;
+        if let Some((line, _)) = self.names.get(&name).filter(|(line, _)| *line != row.line) {
+            return Err(format!(
+                "the store {number:?} would be {name} a second time; line {line} has that name"
+            ));
+        }
+        let mut labels: BTreeMap<&str, String> = BTreeMap::new();
+        for (key, all) in &self.labels {
+            let text = self.plan.text(row, key);
+            let is_spelled =
+                self.plan.mapping.values.get(*key).is_some_and(|values| values.contains_key(text));
+            labels.extend(
+                (!text.is_empty())
+                    .then(|| (*key, if is_spelled { text.to_owned() } else { all.value(text) })),
+            );
+        }
+        let address = self.plan.address(row);
+        let place = self.places.of(&address);
+        labels.extend(place.country.map(|country| (COUNTRY, country.to_owned())));
+        labels.extend(place.state.map(|state| (STATE, state)));
+        // The Latin form of another script is a poor name for a region.
+        let is_latin = address.country.chars().all(|c| c < '\u{250}' || !c.is_alphabetic());
+        let (country, given) = (labels.get(COUNTRY).cloned(), import.options.region.clone());
+        let usual = if is_latin && self.plan.country_is_region && !place.is_given {
+            country.or(given)
+        } else {
+            given.or(country)
+        };
+        let region =
+            labels.remove(REGION).or(place.region.map(str::to_owned)).or(usual).ok_or_else(|| {
+                let state = address
+                    .states
+                    .first()
+                    .map(|state| format!(" (several countries may have a state {state})"));
+                format!(
+                    "nothing tells its region{}; --region, --region-column or --label country=… would",
+                    state.unwrap_or_default()
+                )
+            })?;
+        if let Some(country) = place.country.filter(|_| address.country.is_empty() && !place.is_given) {
+            *self.guessed.entry(country).or_default() += 1;
+        }
+        labels.insert(REGION, region.clone());
+        labels.extend(import.options.labels.iter().map(|(key, value)| (key.as_str(), value.clone())));
+        let metadata =
+            [("labels", json!(labels)), ("annotations", Value::Object(self.plan.annotations(row)))];
+        let metadata = metadata.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+        import.emit(Kind::Site, &name, metadata, vec![("spec", json!({REGION: region}))]);
+        Ok(())
+    }
+}
+
+fn annotation_key(key: &str) -> String {
+    if key.contains('/') { key.to_owned() } else { format!("{ANNOTATION_PREFIX}{key}") }
+}
+
+/// Makes the name from the number as written, in lower case. A number with other characters gets its Latin form.
+fn site_name(import: &Import<'_>, number: &str) -> Result<String, String> {
+    let number = &*whole_number(number);
+    let signs: BTreeSet<char> = number.chars().filter(|c| !c.is_ascii_digit()).collect();
+    let is_formatted =
+        signs.iter().all(|c| ".,' \u{202f}Ee+".contains(*c)) && signs.iter().any(|c| !"Ee".contains(*c));
+    if is_formatted
+        && number.starts_with(|c: char| c.is_ascii_digit())
+        && number.ends_with(|c: char| c.is_ascii_digit())
+    {
+        return Err(format!(
+            "the number {number:?} has separators or an exponent, as a spreadsheet adds them; save the column as text"
+        ));
+    }
+    let is_plain = number.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let own = if is_plain { number.to_lowercase() } else { latin(number) };
     let name = match import.options.prefix.as_str() {
-        "" => id.to_lowercase(),
-        prefix => format!("{prefix}-{}", id.to_lowercase()),
+        _ if own.is_empty() => return Err("the store has no number".to_owned()),
+        "" => own,
+        prefix => format!("{prefix}-{own}"),
     };
-    import.check_name(Kind::Site, &name)?;
-    if !seen.insert(name.clone()) {
-        return Err(format!("the store {id:?} stands here a second time"));
-    }
-    Ok(name)
-}
-
-fn annotations(header: &Header, row: &csv::StringRecord) -> Value {
-    let kept = KEPT_COLUMNS.iter().map(|column| (column, header.field(row, column)));
-    let kept = kept.filter(|(_, text)| !text.is_empty());
-    Value::Object(
-        kept.map(|(column, text)| (format!("{ANNOTATION_PREFIX}{column}"), Value::from(text))).collect(),
-    )
-}
-
-/// Converts text to a label value in lower case. One dash replaces each run of characters that are not ASCII
-/// letters or digits.
-fn label_value(text: &str) -> String {
-    let mut value = String::new();
-    for c in text.chars().flat_map(char::to_lowercase) {
-        if c.is_ascii_alphanumeric() {
-            value.push(c);
-        } else if !value.ends_with('-') && !value.is_empty() {
-            value.push('-');
-        }
-    }
-    value.truncate(LABEL_BYTES_MAX);
-    value.trim_end_matches('-').to_owned()
-}
-
-fn normal(column: &str) -> String {
-    column.trim_start_matches('\u{feff}').trim().to_lowercase().replace([' ', '-'], "_")
+    import.check_name(Kind::Site, &name).map(|()| name)
 }

@@ -1,5 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
+mod forms;
+mod hiera;
+mod stores;
+
+use std::io::Cursor;
 use std::path::Path;
 
 use driftless_core::testing::shared_data;
@@ -30,6 +35,14 @@ fn real(data: &Path, file: &str, options: &Options) -> (Report, BTreeMap<String,
     .unwrap();
     assert_eq!(report.imported.values().sum::<usize>(), resources.len());
     (report, resources)
+}
+
+/// Imports a file as the command line does.
+fn saved(path: &Path, options: &Options, mapping: Mapping) -> Result<(Summary, Vec<Value>), ImportError> {
+    let (extras, mut resources) = (Extras { mapping, fetch: None }, vec![]);
+    let input = Input::read(path.to_str().unwrap(), None, options, &extras)?;
+    let summary = input.convert(options, &extras, &mut |resource| resources.push(resource))?;
+    Ok((summary, resources))
 }
 
 fn name(resource: &Value) -> &str {
@@ -158,6 +171,23 @@ fn nodes_become_machines_without_heartbeats() {
 }
 
 #[test]
+fn only_the_items_of_a_list_of_nodes_need_no_kind() {
+    let count = |text: &str| read(Format::KubernetesNodes, &at_site("lab"), text).1.len();
+    assert_eq!(count(r#"{"metadata": {"name": "a"}}"#), 1);
+    assert_eq!(
+        count("items: [{metadata: {name: a}}]\nkind: PodList\n---\nitems: &all [{metadata: {name: b}}]\n"),
+        1
+    );
+    // The text begins as JSON and goes on as YAML.
+    let (report, nodes) = read(
+        Format::KubernetesNodes,
+        &at_site("lab"),
+        r#"{"items": [{"metadata": {"name": "a"}}], kind: List}"#,
+    );
+    assert_eq!((nodes.len(), report.refused), (1, 0));
+}
+
+#[test]
 fn a_table_of_machines_is_read_in_any_column_order() {
     let text = "model,sn,memory_mib,cpu_milli,gpu\nT4,n-1,262144,32000,2\n,n-2,1024,1500,0\n,n-3,many,1,0\nshort,row\n,n-1,1,1,1\n";
     let (report, machines) = read(Format::MachineCsv, &at_site("lab"), text);
@@ -167,8 +197,14 @@ fn a_table_of_machines_is_read_in_any_column_order() {
     );
     assert_eq!(machines[1]["spec"], json!({"capacity": {"cpu": "1500m", "memory": "1024Mi"}, "gpu": 0}));
     assert_eq!((machines.len(), report.refused), (2, 3));
-    assert_eq!(report.problems[0].to_string(), "input:4: memory_mib is \"many\", not a whole number");
-    assert!(report.problems[1].at.ends_with(":5"), "{}", report.problems[1]);
+    assert!(
+        report.problems[0].to_string().starts_with("input:5: the row has 2 cells"),
+        "{}",
+        report.problems[0]
+    );
+    assert!(
+        report.problems[1].to_string().starts_with("input:4: memory_mib is \"many\", not a whole number")
+    );
     assert!(report.problems[2].why.contains("second time"));
     let missing = try_read(Format::MachineCsv, &Options::default(), text).unwrap_err();
     assert!(missing.to_string().starts_with("--site is needed"), "{missing}");
@@ -181,7 +217,7 @@ fn a_table_of_machines_is_read_in_any_column_order() {
 #[test]
 fn stores_become_sites_with_labels_that_selectors_can_use() {
     let text = "Store Number,Name,City,State,Country,Zip\n6892-84700,\"Rose, Oxnard\",Oxnard,CA,US,93033\n\
-                12,Gare,La Chaux-de-Fonds,NE,CH,2300\n12,Again,X,TX,US,1\n,None,X,TX,US,1\na b,Bad,X,TX,US,1\n13,Nowhere,X,,,\n";
+                12,Gare,La Chaux-de-Fonds,NE,CH,2300\n12,Again,X,TX,US,1\n,None,X,TX,US,1\n1.2E+05,Bad,X,TX,US,1\n13,Nowhere,X,,,\n";
     let options = Options {
         prefix: "acme".to_owned(),
         labels: BTreeMap::from([("class".to_owned(), "store".to_owned())]),
@@ -212,13 +248,15 @@ fn stores_become_sites_with_labels_that_selectors_can_use() {
             ..options.clone()
         };
         let error = try_read(Format::SiteCsv, &options, text).unwrap_err().to_string();
-        assert!(error.contains("the table has store_number, name, city"), "{error}");
+        assert!(error.contains("the table has Store Number, Name, City"), "{error}");
     }
 }
 
 #[test]
 fn formats_are_recognised_by_content() {
     let told = |path: &str, head: &str| detect(path, head.as_bytes()).ok();
+    assert_eq!(told("x.csv", "# Levels: node, site, common\nversion: 5\nhierarchy:\n"), Some(Format::Hiera));
+    assert_eq!(told("x.yaml", "# entries:\nid;city\n"), Some(Format::SiteCsv));
     assert_eq!(told("x", "sn,cpu_milli,memory_mib,gpu,model\n"), Some(Format::MachineCsv));
     assert_eq!(told("x.csv.zst", "\u{feff}\"id\",\"city\"\n"), Some(Format::SiteCsv));
     assert_eq!(told("-", "apiVersion: v1\nentries:\n  a: []\n"), Some(Format::HelmIndex));

@@ -174,7 +174,7 @@ fn is_plain(text: &str) -> bool {
 
 /// Returns whether YAML allows the character unescaped. Line ends of YAML 1.1 and the byte order mark do not
 /// count.
-fn is_printable(c: char) -> bool {
+pub(crate) fn is_printable(c: char) -> bool {
     matches!(c, ' '..='~' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fffd}' | '\u{10000}'..)
         && !matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}')
 }

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-use super::{DEPTH_MAX, ParsedDocument, Place, YamlError, place_behind, place_of};
+use super::{DEPTH_MAX, Dialect, ParsedDocument, Place, Sink, YamlError, place_behind, place_of};
 
 /// Error that ended the reading, and the number of documents handed over before.
 pub(super) struct Failure {
@@ -15,14 +15,32 @@ pub(super) struct Failure {
     pub(super) syntax: bool,
 }
 
+/// Returns a text without the comments before its first line. JSON has none, and people write them all the same.
+pub(super) fn behind_comments(text: &str) -> &str {
+    let mut rest = text.trim_start();
+    while rest.starts_with('#') || rest.starts_with("//") {
+        rest = rest.find(['\n', '\r']).map_or("", |end| rest[end..].trim_start());
+    }
+    rest
+}
+
+/// Returns whether a text begins with a whole JSON value.
+pub(super) fn begins(text: &str) -> bool {
+    matches!(
+        serde_json::Deserializer::from_str(behind_comments(text)).into_iter::<IgnoredAny>().next(),
+        Some(Ok(_))
+    )
+}
+
 /// Reads one value after the other, as in the concatenated output of several `kubectl get -o json`.
 pub(super) fn each_document(
     file: &str,
     text: &str,
-    take: &mut dyn FnMut(ParsedDocument),
+    dialect: Dialect,
+    sink: &mut dyn Sink,
 ) -> Result<(), Failure> {
     let mut handed = 0;
-    let mut rest = text;
+    let mut rest = behind_comments(text);
     let mut before = place_of(file, b"");
     let mut placed = 0;
     loop {
@@ -34,16 +52,15 @@ pub(super) fn each_document(
         before = place_behind(before, &text.as_bytes()[placed..start]);
         placed = start;
         let mut reader = serde_json::Deserializer::from_str(rest);
-        let value = Strict { depth: 0 }.deserialize(&mut reader).map_err(|error| Failure {
-            syntax: !error.is_data(),
-            handed,
-            error: Box::new(failure(before.clone(), &error)),
+        let mut shared = Shared { sink, dialect, keys: vec![] };
+        let value = Strict { depth: 0, shared: &mut shared }.deserialize(&mut reader).map_err(|error| {
+            Failure { syntax: !error.is_data(), handed, error: Box::new(failure(before.clone(), &error)) }
         })?;
         // Only the stream reader reports where a value ended.
-        rest = &rest[reader.into_iter::<serde::de::IgnoredAny>().byte_offset()..];
+        rest = &rest[reader.into_iter::<IgnoredAny>().byte_offset()..];
         handed += 1;
         if !value.is_null() {
-            take(ParsedDocument { value, file: file.to_owned(), line: before.line });
+            sink.document(ParsedDocument { value, file: file.to_owned(), line: before.line });
         }
     }
 }
@@ -60,21 +77,47 @@ fn failure(start: Place, error: &serde_json::Error) -> YamlError {
 }
 
 /// Builds a value. Refuses repeated keys, inexact integers and deep nesting, which a plain reader accepts.
-#[derive(Clone, Copy)]
-struct Strict {
+struct Strict<'a, 's> {
     depth: usize,
+    shared: &'a mut Shared<'s>,
 }
 
-impl Strict {
-    fn deeper<E: serde::de::Error>(self) -> Result<Self, E> {
+/// What all values of a document share.
+struct Shared<'s> {
+    sink: &'s mut dyn Sink,
+    dialect: Dialect,
+    /// The keys above the value that is being read, down to the depth of parts.
+    keys: Vec<String>,
+}
+
+impl<'s> Strict<'_, 's> {
+    fn check_depth<E: serde::de::Error>(&self) -> Result<(), E> {
         if self.depth >= DEPTH_MAX {
             return Err(E::custom(format_args!("more than {DEPTH_MAX} levels of nesting")));
         }
-        Ok(Self { depth: self.depth + 1 })
+        Ok(())
+    }
+
+    /// Returns the reader of the value at a key.
+    fn enter(&mut self, key: &str) -> Strict<'_, 's> {
+        if self.depth < self.shared.sink.depth() {
+            self.shared.keys.truncate(self.depth);
+            self.shared.keys.push(key.to_owned());
+        }
+        Strict { depth: self.depth + 1, shared: self.shared }
+    }
+
+    /// Offers the value that was entered last to the sink, if it is a part.
+    fn offer(&mut self, value: Value) -> Option<Value> {
+        let Shared { sink, keys, .. } = &mut *self.shared;
+        if self.depth + 1 != sink.depth() {
+            return Some(value);
+        }
+        sink.part(&keys.iter().map(String::as_str).collect::<Vec<_>>(), value)
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Strict {
+impl<'de> DeserializeSeed<'de> for Strict<'_, '_> {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
@@ -82,7 +125,7 @@ impl<'de> DeserializeSeed<'de> for Strict {
     }
 }
 
-impl<'de> Visitor<'de> for Strict {
+impl<'de> Visitor<'de> for Strict<'_, '_> {
     type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -117,26 +160,26 @@ impl<'de> Visitor<'de> for Strict {
         Ok(Value::from(value))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let inner = self.deeper()?;
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Value, A::Error> {
+        self.check_depth()?;
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(inner)? {
-            list.push(item);
+        while let Some(item) = items.next_element_seed(self.enter(""))? {
+            list.extend(self.offer(item));
         }
         Ok(Value::Array(list))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let inner = self.deeper()?;
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Value, A::Error> {
+        self.check_depth()?;
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
-            if map.contains_key(&key) {
+            if map.contains_key(&key) && self.shared.dialect != Dialect::Ruby {
                 return Err(A::Error::custom(format_args!(
                     "the key {key:?} stands twice in one object; remove one of them"
                 )));
             }
-            let value = entries.next_value_seed(inner)?;
-            map.insert(key, value);
+            let value = entries.next_value_seed(self.enter(&key))?;
+            map.extend(self.offer(value).map(|value| (key, value)));
         }
         Ok(Value::Object(map))
     }

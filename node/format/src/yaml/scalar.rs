@@ -17,6 +17,47 @@ pub(super) enum Plain {
 
 /// Reads an unquoted scalar by the core schema of YAML 1.2.
 pub(super) fn resolve(text: &str, mode: Mode) -> Plain {
+    match resolve_core(text, mode) {
+        Plain::Value(Value::Number(number)) if number.is_f64() => {
+            doubt(text, &number).unwrap_or(Plain::Value(Value::Number(number)))
+        }
+        Plain::Unkept(_) if is_like_hash(text) => HASH,
+        plain => plain,
+    }
+}
+
+/// Reads an unquoted scalar that a program printed. A program means the numbers that it prints.
+pub(super) fn resolve_as_printed(text: &str) -> Plain {
+    resolve_core(text, Mode::Strict)
+}
+
+/// Returns the refusal of a fraction that may be a version or a short hash.
+fn doubt(text: &str, number: &Number) -> Option<Plain> {
+    let mantissa = |text: &str| text.split(['e', 'E']).next().unwrap_or_default().to_owned();
+    let digits = |text: &str| mantissa(text).replace(['+', '-', '.'], "").trim_matches('0').to_owned();
+    let written = mantissa(text);
+    let has_last_zero =
+        written.split_once('.').is_some_and(|(_, fraction)| fraction.len() > 1 && fraction.ends_with('0'));
+    // A double has 15 certain digits. Programs print up to 17.
+    let is_rounded =
+        digits(text).len() > 17 || (digits(text).is_empty() != digits(&number.to_string()).is_empty());
+    if is_like_hash(text) {
+        Some(HASH)
+    } else if has_last_zero {
+        Some(Plain::Ambiguous("as a number, which drops its last zero", ", or the number without that zero"))
+    } else {
+        is_rounded.then_some(Plain::Ambiguous("as a number, which drops its last digits", ""))
+    }
+}
+
+/// Returns whether a text is digits around one `e`, as some short hashes are.
+fn is_like_hash(text: &str) -> bool {
+    text.split_once(['e', 'E']).is_some_and(|(before, after)| {
+        is_all(before, u8::is_ascii_digit) && is_all(after, u8::is_ascii_digit)
+    })
+}
+
+fn resolve_core(text: &str, mode: Mode) -> Plain {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Plain::Value(Value::Null),
         "true" | "True" | "TRUE" => return Plain::Value(Value::Bool(true)),
@@ -143,5 +184,9 @@ fn is_all(text: &str, test: fn(&u8) -> bool) -> bool {
     !text.is_empty() && text.bytes().all(|byte| test(&byte))
 }
 
+const HASH: Plain = Plain::Ambiguous(
+    "as a number by YAML 1.2 and as text by YAML 1.1",
+    ", or a number with a signed exponent, as in 1.5e+3",
+);
 const OUTSIDE: &str = "is outside of 64 bits";
 const OR_DECIMAL: &str = ", or a decimal number without leading zeros or underscores";

@@ -20,7 +20,7 @@ fn refused(text: &str) -> String {
 #[test]
 fn scalars_follow_the_core_schema() {
     let read = one(
-        "a: 2.3.1\nb: 12\nc: -0.5\nd: true\ne: ~\nf: 2026-01-01\ng: 0x1F\nh: 1e3\ni: 18446744073709551615\nj: -9223372036854775808\nk: 12:30:45\nl: 'yes'\nm: !!str 012\no:\n",
+        "a: 2.3.1\nb: 12\nc: -0.5\nd: true\ne: ~\nf: 2026-01-01\ng: 0x1F\nh: 1e+3\ni: 18446744073709551615\nj: -9223372036854775808\nk: 12:30:45\nl: 'yes'\nm: !!str 012\no:\n",
     );
     assert_eq!(
         read,
@@ -45,6 +45,50 @@ fn an_ambiguous_scalar_is_refused_with_its_place_and_the_quoted_form() {
 }
 
 #[test]
+fn a_number_that_would_lose_a_digit_or_may_be_a_hash_is_refused() {
+    for text in
+        ["1.10", "-2.50", "1.00", "1234e56", "4830e12", "1E5", "12e4567", "0.12345678901234567891", "1e-999"]
+    {
+        let error = refused(&format!("version: {text}\n"));
+        assert!(error.contains(&format!("write \"{text}\" for the text")), "{error}");
+    }
+    assert_eq!(
+        one("[1.0, 0.0, 10.5, 1e-5, 1.5e+3, !!float 1.10]"),
+        json!([1.0, 0.0, 10.5, 1e-5, 1500.0, 1.1])
+    );
+    // JSON has no such doubt, and neither has the output of a program.
+    assert_eq!(one("{\"a\": 1.10}"), json!({"a": 1.1}));
+    assert_eq!(crate::config::read_back(b"a: 1.50\n"), Some(json!({"a": 1.5})));
+    let app = one(r#"{"metadata": {"labels": {"v": 1.10}}, "spec": {"channels": {"stable": 1.10}}}"#);
+    let errors = driftless_core::schema::validate("App", &app).unwrap_err();
+    assert!(
+        errors.len() == 2
+            && errors
+                .iter()
+                .all(|error| error.message.contains("quote it") && !error.message.contains("1.1"))
+    );
+}
+
+#[test]
+fn quotes_and_brackets_go_on_at_any_indentation_as_in_kubectl() {
+    let text = "spec:\n  values:\n    single: '{\n  \"a\": 1\n}'\n    double: \"one\ntwo\"\n    list: [\n  1,\n    ]\n";
+    assert_eq!(
+        one(text)["spec"]["values"],
+        json!({"single": "{ \"a\": 1 }", "double": "one two", "list": [1]})
+    );
+}
+
+#[test]
+fn what_windows_and_web_pages_do_to_a_manifest_is_read_or_named() {
+    let wide: Vec<u8> = "\u{feff}a: Köln\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(parse("x", &wide).unwrap()[0].value, json!({"a": "Köln"}));
+    for text in ["a:\u{a0}1\nb: 2\n", "a:\n  b:\u{a0}1\n", "a:\n\u{a0}\u{a0}b: 1\n"] {
+        assert!(refused(text).contains("no-break space"), "{}", refused(text));
+    }
+    assert_eq!(one("a: 10\u{a0}kg"), json!({"a": "10\u{a0}kg"}));
+}
+
+#[test]
 fn keys_are_strings_and_stand_once() {
     assert_eq!(
         refused("a: 1\nb: 2\na: 3\n"),
@@ -60,7 +104,7 @@ fn keys_are_strings_and_stand_once() {
 fn numbers_that_cannot_be_kept_are_refused() {
     assert!(refused("18446744073709551616").contains("outside of 64 bits; quote it"));
     assert!(refused(".inf").contains("no form in JSON"));
-    assert!(refused("1e999").contains("too large"));
+    assert!(refused("1e+999").contains("too large"));
     assert!(refused("{\"n\": 18446744073709551616}").contains("quote it"));
 }
 
@@ -122,6 +166,7 @@ fn documents_know_where_they_start_and_empty_ones_are_left_out() {
 #[test]
 fn json_with_tabs_and_flow_mappings_are_both_read() {
     assert_eq!(one("{\n\t\"a\": [\n\t\t1\n\t]\n}"), json!({"a": [1]}));
+    assert_eq!(parse("x.json", b"// one\n# two\n{}").unwrap()[0].line, 3);
     assert_eq!(one("{a: b, c: [d]}"), json!({"a": "b", "c": ["d"]}));
     assert!(refused("{\"a\": 1,\n \"b\" 2}").starts_with("site.yaml:2:"));
     assert!(refused("{\"a\": no}").contains("write \"no\""));

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, Tag};
+use granit_parser::{Event, Marker, Parser, ScalarStyle, Span, Tag};
 use serde_json::{Map, Value};
 
+use super::ruby;
 use super::scalar::{self, Plain};
 use super::{
-    ALIAS_BYTES_MAX, ALIAS_NODES_MAX, DEPTH_MAX, Dialect, Mode, NODES_MAX, ParsedDocument, Place, YamlError,
+    ALIAS_BYTES_MAX, ALIAS_NODES_MAX, DEPTH_MAX, Dialect, Mode, NODES_MAX, ParsedDocument, Place, Sink,
+    YamlError,
 };
 
 /// Reads every document of `text`, and hands each over as soon as it is complete.
@@ -15,19 +17,36 @@ pub(super) fn each_document(
     file: &str,
     text: &str,
     mode: Dialect,
-    take: &mut dyn FnMut(ParsedDocument),
+    sink: &mut dyn Sink,
 ) -> Result<(), YamlError> {
-    let mut tree = Tree::new(file, mode);
-    for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| YamlError::Syntax {
-            at: place(file, *error.marker()),
-            detail: error.info().to_owned(),
+    let options = granit_parser::options! {
+        emit_comments: false,
+        block_scalar_eof_without_line_feed: mode == Dialect::Ruby,
+    };
+    let mut tree = Tree::new(file, mode, sink);
+    for event in Parser::new_from_str_with_options(text, options) {
+        let (event, span) = event.map_err(|error| {
+            let at = place(file, *error.marker());
+            let mut near = text.lines().enumerate().take(at.line).skip(at.line.saturating_sub(3));
+            match near.find(|(_, line)| has_no_break_space(line)) {
+                Some((line, _)) => no_break_space(Place { line: line + 1, column: 1, ..at }),
+                None => YamlError::Syntax { at, detail: error.info() },
+            }
         })?;
-        if let Some(document) = tree.event(event, span)? {
-            take(document);
-        }
+        tree.event(event, span)?;
     }
     Ok(())
+}
+
+/// Returns whether a no-break space stands where YAML needs a space. Web pages give it to those who copy from them.
+fn has_no_break_space(line: &str) -> bool {
+    let Some((before, _)) = line.split_once('\u{a0}') else { return false };
+    let before = before.trim_start_matches([' ', '-']);
+    before.is_empty() || (before.ends_with(':') && !before.contains([' ', '"', '\'']))
+}
+
+fn no_break_space(at: Place) -> YamlError {
+    YamlError::Syntax { at, detail: "a no-break space (U+00A0) stands in place of a space".to_owned() }
 }
 
 /// A finished node and its size, for the limits on aliases.
@@ -62,6 +81,7 @@ enum Key {
 struct Tree<'a> {
     file: &'a str,
     mode: Dialect,
+    sink: &'a mut dyn Sink,
     open: Vec<Open>,
     anchors: BTreeMap<usize, Node>,
     nodes: usize,
@@ -71,10 +91,11 @@ struct Tree<'a> {
 }
 
 impl<'a> Tree<'a> {
-    fn new(file: &'a str, mode: Dialect) -> Self {
+    fn new(file: &'a str, mode: Dialect, sink: &'a mut dyn Sink) -> Self {
         Self {
             file,
             mode,
+            sink,
             open: Vec::new(),
             anchors: BTreeMap::new(),
             nodes: 0,
@@ -84,38 +105,36 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn event(&mut self, event: Event<'_>, span: Span) -> Result<Option<ParsedDocument>, YamlError> {
+    fn event(&mut self, event: Event<'_>, span: Span) -> Result<(), YamlError> {
         let at = span.start;
         match event {
-            Event::Nothing | Event::StreamStart | Event::StreamEnd => {}
-            Event::DocumentStart(_) => {
+            Event::DocumentStart(..) => {
                 self.anchors.clear();
                 self.root = None;
             }
             Event::DocumentEnd => {
-                let root = self.root.take().filter(|(value, _)| !value.is_null());
-                return Ok(root.map(|(value, line)| ParsedDocument {
-                    value,
-                    file: self.file.to_owned(),
-                    line,
-                }));
+                if let Some((value, line)) = self.root.take().filter(|(value, _)| !value.is_null()) {
+                    self.sink.document(ParsedDocument { value, file: self.file.to_owned(), line });
+                }
             }
             Event::Scalar(text, style, anchor, tag) => {
                 self.scalar(&text, style, anchor, tag.as_deref(), at)?;
             }
-            Event::SequenceStart(anchor, tag) => {
+            Event::SequenceStart(_, anchor, tag) => {
                 self.check_collection_tag(tag.as_deref(), "seq", at)?;
                 self.open(Body::Sequence(Vec::new()), anchor, at)?;
             }
-            Event::MappingStart(anchor, tag) => {
+            Event::MappingStart(_, anchor, tag) => {
                 self.check_collection_tag(tag.as_deref(), "map", at)?;
                 let body = Body::Mapping { map: Map::new(), key: None, merged: None };
                 self.open(body, anchor, at)?;
             }
             Event::SequenceEnd | Event::MappingEnd => self.close()?,
             Event::Alias(anchor) => self.alias(anchor, at)?,
+            // The options turn off all other events with content.
+            _ => {}
         }
-        Ok(None)
+        Ok(())
     }
 
     fn scalar(
@@ -127,6 +146,9 @@ impl<'a> Tree<'a> {
         at: Marker,
     ) -> Result<(), YamlError> {
         self.count(at)?;
+        if self.mode == Dialect::Of(Mode::Strict) && style == ScalarStyle::Plain && has_no_break_space(text) {
+            return Err(no_break_space(self.place(at)));
+        }
         if self.wants_key() {
             let key = self.key(text, style, tag, at)?;
             if anchor != 0 {
@@ -146,6 +168,9 @@ impl<'a> Tree<'a> {
         }
         if self.mode == Dialect::Of(Mode::Lenient) {
             return Ok(Key::Named(text.to_owned()));
+        }
+        if self.mode == Dialect::Ruby {
+            return Ok(Key::Named(if plain { ruby::key(text) } else { text.to_owned() }));
         }
         let found = match self.value(text, style, tag, at)? {
             Value::String(key) => return Ok(Key::Named(key)),
@@ -178,7 +203,10 @@ impl<'a> Tree<'a> {
             },
         };
         let plain = match self.mode {
+            Dialect::Of(Mode::Strict) if wanted == Some("float") => scalar::resolve_as_printed(text),
             Dialect::Of(mode) => scalar::resolve(text, mode),
+            Dialect::Printed => scalar::resolve_as_printed(text),
+            Dialect::Ruby => Plain::Value(ruby::resolve(text)),
             Dialect::Kubectl => scalar::resolve_as_kubectl(text),
         };
         let value = match plain {
@@ -289,7 +317,7 @@ impl<'a> Tree<'a> {
             Key::Named(name) => (map.contains_key(name), name.as_str()),
             Key::Merge => (merged.is_some(), "<<"),
         };
-        if repeated && self.mode != Dialect::Kubectl {
+        if repeated && !matches!(self.mode, Dialect::Kubectl | Dialect::Ruby) {
             return Err(YamlError::DuplicateKey { at: place, key: name.to_owned() });
         }
         *nodes += 1;
@@ -303,6 +331,7 @@ impl<'a> Tree<'a> {
         if anchor != 0 {
             self.remember(anchor, &node, at)?;
         }
+        let Some(node) = self.offer(node) else { return Ok(()) };
         let Some(parent) = self.open.last_mut() else {
             self.root = Some((node.value, at.line()));
             return Ok(());
@@ -317,15 +346,43 @@ impl<'a> Tree<'a> {
                     map.insert(name, node.value);
                 }
                 Some(Key::Merge) => {
-                    *merged = Some(match node.value {
+                    let sources = match node.value {
                         Value::Array(sources) => sources,
                         other => vec![other],
-                    });
+                    };
+                    // In Ruby a merge also replaces the keys above it.
+                    if self.mode == Dialect::Ruby {
+                        let entries = sources.iter().rev().filter_map(Value::as_object).flatten();
+                        map.extend(entries.map(|(key, value)| (key.clone(), value.clone())));
+                    }
+                    *merged = Some(sources);
                 }
                 None => unreachable!("collections as keys are refused when they open"),
             },
         }
         Ok(())
+    }
+
+    /// Offers a node to the sink if it is a part, and returns it unless the sink took it.
+    fn offer(&mut self, node: Node) -> Option<Node> {
+        if self.open.is_empty() || self.open.len() != self.sink.depth() {
+            return Some(node);
+        }
+        let keys = self.open.iter().map(|open| match &open.body {
+            _ if open.anchor != 0 => None,
+            Body::Sequence(_) => Some(""),
+            Body::Mapping { key: Some(Key::Named(key)), .. } => Some(key.as_str()),
+            Body::Mapping { .. } => None,
+        });
+        let Some(keys) = keys.collect::<Option<Vec<_>>>() else { return Some(node) };
+        if let Some(value) = self.sink.part(&keys, node.value) {
+            return Some(Node { value, ..node });
+        }
+        self.nodes = self.nodes.saturating_sub(node.nodes);
+        if let Some(Open { body: Body::Mapping { key, .. }, .. }) = self.open.last_mut() {
+            *key = None;
+        }
+        None
     }
 
     /// Keeps a copy for later aliases. The copy counts like an alias, so that nested anchors stay cheap.
@@ -385,10 +442,10 @@ impl<'a> Tree<'a> {
 
 fn core_tag(tag: &Tag) -> Option<&str> {
     // A lone `!` means "do not interpret", which makes a scalar text.
-    if tag.handle.is_empty() && tag.suffix == "!" {
+    if tag.parts() == ("", "!") {
         return Some("str");
     }
-    tag.is_yaml_core_schema().then_some(tag.suffix.as_str())
+    (tag.handle() == "tag:yaml.org,2002:").then(|| tag.suffix())
 }
 
 fn place(file: &str, at: Marker) -> Place {

@@ -80,24 +80,32 @@ impl Session {
     /// The client reads it page by page, so a node never holds the answer for a whole fleet. The result carries the
     /// first page's version. A watch from that version reports every later change.
     pub(in crate::cli) async fn list(&self, path: &Query, as_table: bool) -> Result<Value, Failure> {
-        let page = async |from: Option<&str>| {
-            let path = path.clone().with("limit", PAGE).with_some("continue", from);
-            self.client.json(Ask::get(path.as_str()).as_table(as_table)).await
-        };
-        let mut whole = page(None).await?;
+        self.list_with(path, as_table, Some).await
+    }
+
+    /// Reads as [`Session::list`] does, and keeps of each item or row only what `keep` returns.
+    pub(in crate::cli) async fn list_with(
+        &self,
+        path: &Query,
+        as_table: bool,
+        mut keep: impl FnMut(Value) -> Option<Value>,
+    ) -> Result<Value, Failure> {
         let parts = if as_table { "rows" } else { "items" };
-        while let Some(from) = next_page(&mut whole) {
-            let mut more = page(Some(&from)).await?;
-            let next = next_page(&mut more);
-            match (whole[parts].as_array_mut(), more[parts].take()) {
-                (Some(found), Value::Array(more)) => found.extend(more),
-                _ => return Err(Failure::answer("list", format!("a page of it has no {parts}"))),
-            }
-            if let Some(next) = next {
-                whole["metadata"]["continue"] = next.into();
+        let (mut first, mut kept, mut from) = (None, vec![], None);
+        loop {
+            let path = path.clone().with("limit", PAGE).with_some("continue", from.as_deref());
+            let mut page = self.client.json(Ask::get(path.as_str()).as_table(as_table)).await?;
+            from = next_page(&mut page);
+            let Some(Value::Array(more)) = page.get_mut(parts).map(Value::take) else {
+                return Err(Failure::answer("list", format!("a page of it has no {parts}")));
+            };
+            kept.extend(more.into_iter().filter_map(&mut keep));
+            let whole = first.get_or_insert(page);
+            if from.is_none() {
+                whole[parts] = Value::Array(kept);
+                return Ok(whole.take());
             }
         }
-        Ok(whole)
     }
 
     /// Reads a resource; `None` if it does not exist.

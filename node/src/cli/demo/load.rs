@@ -12,7 +12,7 @@ use driftless_format::yaml;
 
 use super::fleet::Fleet;
 use crate::cli::client::context::Session;
-use crate::cli::commands::operations::import::{REQUESTS, Sender, import_file};
+use crate::cli::commands::operations::import::{Job, import_file};
 use crate::cli::commands::resources::apply::{Applied, How, apply};
 use crate::cli::failure::Failure;
 use crate::cli::manifest::{Manifest, from_documents};
@@ -129,8 +129,7 @@ impl<'a> Sessions<'a> {
                 }
             }
         };
-        let sender = Sender::new(session, Some(REASON), None);
-        let done = import_file(&sender, name, Some(format), &options, REQUESTS).await?;
+        let done = import_file(&Job::new(session, options, Some(REASON)), name, Some(format)).await?;
         crate::cli::output::note::note(&done.summary(name));
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! Formats tables and ages as kubectl does.
 
+use std::borrow::Cow;
+
 use serde_json::{Value, json};
 
 use super::note::steers;
@@ -72,7 +74,11 @@ pub(in crate::cli) fn add_labels(table: &mut Value) {
 }
 
 /// Aligns lines of cells, with at least three spaces between columns and none after the last.
+///
+/// A cell shows its first line only, so that no text can pose as another row.
 pub fn align(lines: &[Vec<String>]) -> String {
+    let lines: &Vec<Vec<Cow<'_, str>>> =
+        &lines.iter().map(|line| line.iter().map(|cell| first_line(cell)).collect()).collect();
     let mut widths: Vec<usize> = Vec::new();
     for line in lines {
         for (at, cell) in line.iter().enumerate() {
@@ -135,12 +141,11 @@ fn cell(value: &Value) -> String {
         Value::String(text) => text.as_str(),
         other => return other.to_string(),
     };
-    let line = text.split(['\n', '\r', '\u{c}']).next().unwrap_or_default();
-    let mut shown: String = line.chars().map(|c| if steers(c) { '\u{fffd}' } else { c }).collect();
-    if line.len() < text.len() {
-        shown.push_str("...");
-    }
-    shown
+    first_line(text).chars().map(|c| if steers(c) { '\u{fffd}' } else { c }).collect()
+}
+
+fn first_line(text: &str) -> Cow<'_, str> {
+    text.split_once(['\n', '\r', '\u{c}']).map_or(text.into(), |(line, _)| format!("{line}...").into())
 }
 
 const GAP: usize = 3;

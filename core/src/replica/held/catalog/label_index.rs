@@ -1,6 +1,7 @@
 //! The label index: which documents carry which label.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::document::DocumentState;
@@ -83,6 +84,26 @@ impl LabelIndex {
         let is_wanted =
             |found: &&Document| found.namespace() == namespace && found.name().starts_with(prefix);
         documents.range(Document::least(kind, namespace, prefix)..).take_while(is_wanted).cloned().collect()
+    }
+
+    /// The number of documents of a kind, in all namespaces.
+    pub(in crate::replica) fn count(&self, kind: Kind) -> usize {
+        self.documents.get(&kind).map_or(0, BTreeSet::len)
+    }
+
+    /// The documents of a kind that follow a namespace and a name, by namespace and name.
+    pub(in crate::replica) fn after(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        name: &str,
+    ) -> impl Iterator<Item = &Document> {
+        let start = Bound::Excluded(Document::least(kind, namespace, name));
+        self.documents
+            .get(&kind)
+            .map(|documents| documents.range((start, Bound::Unbounded)))
+            .into_iter()
+            .flatten()
     }
 
     /// The documents of a kind, in a namespace or in all, that carry every label; by name. Costs the

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use driftless_core::schema::series::Series;
+
 /// A semantic version (semver.org 2.0.0). As in Helm, a leading `v` is allowed, and minor or patch numbers
 /// may be missing.
 ///
@@ -52,6 +54,11 @@ impl Version {
         }
         let prerelease = prerelease.into_iter().flat_map(|pre| pre.split('.')).map(identifier).collect();
         Ok(Self { numbers, prerelease })
+    }
+
+    /// Returns whether this version belongs to a series.
+    pub fn is_in(&self, series: &Series) -> bool {
+        series.contains(self.numbers, self.is_prerelease())
     }
 
     /// Returns whether this is a prerelease, which `stable` never follows.

@@ -1,152 +1,268 @@
-//! Hiera's merge strategies for a key that several layers set, and the encoding of values in a tree.
+//! Puppet's merge strategies, and the `lookup_options` that choose them.
+//!
+//! The rules are those of Puppet 7.23 and its gem `deep_merge` 1.1, oddities included.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use regex::Regex;
+use serde_json::Value;
 
-/// The merge strategy of a key.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// An entry of `lookup_options`.
+pub(super) struct Rule {
+    pub(super) key: String,
+    /// The keys that it covers, if it begins with `^`.
+    pub(super) pattern: Option<Regex>,
+    /// The strategy, or why the keys cannot be imported.
+    pub(super) strategy: Result<Strategy, String>,
+}
+
+/// How the values of one key from several files become one.
 pub(super) enum Strategy {
-    /// The value of the highest layer wins.
-    #[default]
+    /// The highest value wins.
     First,
-    /// All values form one flat list, the highest layer's first, without duplicates.
+    /// All values form one flat list without duplicates, the highest first.
     Unique,
-    /// Maps merge by key, and lists unite, the lower layer's elements first. Otherwise, the highest layer's
-    /// value wins.
-    Deep,
+    /// Maps merge by their first level.
+    Hash,
+    /// Maps merge at every level, and lists unite.
+    Deep(Deep),
+}
+
+#[derive(Default)]
+pub(super) struct Deep {
+    /// The text that marks what to remove, and its pattern.
+    knockout: Option<(String, Regex)>,
+    sorts: bool,
+    merges_hash_arrays: bool,
+}
+
+/// How the two sides of a deep merge are related. The gem merges a new value with a flat copy of itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sides {
+    Separate,
+    Copies,
+    /// Both are one object, so a change of one is a change of the other.
+    Same,
+}
+
+impl Rule {
+    pub(super) fn read(key: &str, options: &Value) -> Result<Self, String> {
+        let unknown = |_| {
+            "the import does not know this form of pattern, so the keys that it matches may differ".to_owned()
+        };
+        if key.contains("%{") {
+            return Err(
+                "the import interpolates no options, so the keys that this covers may differ".to_owned()
+            );
+        }
+        let pattern =
+            key.starts_with('^').then(|| Regex::new(&key.replace(r"\Z", "$").replace(r"\h", "[[:xdigit:]]")));
+        Ok(Self {
+            key: key.to_owned(),
+            pattern: pattern.transpose().map_err(unknown)?,
+            strategy: Strategy::read(options),
+        })
+    }
+
+    pub(super) fn covers(&self, key: &str) -> bool {
+        self.pattern.as_ref().map_or(self.key == key, |pattern| pattern.is_match(key))
+    }
 }
 
 impl Strategy {
-    /// Parses an entry of `lookup_options`.
-    pub(super) fn read(options: &Value) -> Option<Self> {
+    fn read(options: &Value) -> Result<Self, String> {
+        match &options["convert_to"] {
+            Value::Null => {}
+            kind if kind.to_string().contains("Sensitive") => {
+                return Err("it is Sensitive, and every node would hold it".to_owned());
+            }
+            kind => return Err(format!("only Puppet can convert it to {kind}")),
+        }
         let merge = &options["merge"];
-        match merge.as_str().or(merge["strategy"].as_str())? {
-            "first" => Some(Self::First),
-            "unique" => Some(Self::Unique),
-            "deep" => Some(Self::Deep),
-            _ => None,
-        }
+        let refused = || format!("Puppet refuses its options {options}");
+        let more = || merge.as_object().into_iter().flatten().filter(|(key, _)| *key != "strategy");
+        let plain = match merge.get("strategy").unwrap_or(merge).as_str() {
+            None if merge.is_null() && (options.is_object() || options.is_null()) => Self::First,
+            Some("first" | "default") => Self::First,
+            Some("unique") => Self::Unique,
+            Some("hash") => Self::Hash,
+            Some("deep") => {
+                return more().try_fold(Deep::default(), Deep::with).map(Self::Deep).ok_or_else(refused);
+            }
+            Some(other @ ("unconstrained_deep" | "reverse_deep")) => {
+                return Err(format!("only Puppet knows the strategy {other}"));
+            }
+            _ => return Err(refused()),
+        };
+        if more().next().is_some() { Err(refused()) } else { Ok(plain) }
     }
 
-    /// Merges the values of one key, given from the highest layer down. Returns null if there are none.
-    pub(super) fn of(self, values: &[&Value]) -> Value {
-        match self {
-            Self::First => values.first().map_or(Value::Null, |first| (*first).clone()),
-            Self::Unique => {
-                let mut unique = vec![];
-                values.iter().for_each(|value| flatten_into(&mut unique, value));
-                Value::Array(unique)
+    /// Merges the values that Puppet found in some of `places` places, highest first.
+    pub(super) fn of(&self, found: Vec<Value>, places: usize) -> Result<Option<Value>, String> {
+        let mut found = found.into_iter();
+        let first = match (self, found.next()) {
+            (_, None) => return Ok(None),
+            (Self::Unique, Some(Value::Array(items))) if places == 1 => Value::Array(unique(items)),
+            (Self::Unique, Some(value)) if places > 1 => Value::Array(flat(value)),
+            (_, Some(value)) => value,
+        };
+        found.try_fold(first, |higher, lower| self.merge(higher, lower)).map(Some)
+    }
+
+    fn merge(&self, higher: Value, lower: Value) -> Result<Value, String> {
+        match (self, higher, lower) {
+            (Self::First, higher, _) => Ok(higher),
+            (Self::Unique, _, Value::Null | Value::Object(_)) => {
+                Err("Puppet refuses a map or a null in a unique merge".to_owned())
             }
-            Self::Deep => {
-                let mut lowest_first = values.iter().rev();
-                let lowest = lowest_first.next().map_or(Value::Null, |lowest| (*lowest).clone());
-                lowest_first.fold(lowest, |lower, higher| deep(higher, lower))
+            (Self::Unique, higher, lower) => Ok(Value::Array(unique([flat(higher), flat(lower)].concat()))),
+            (Self::Hash, Value::Object(higher), Value::Object(lower)) => {
+                Ok(lower.into_iter().chain(higher).collect())
             }
+            (Self::Hash, ..) => Err("Puppet refuses a value that is no map in a hash merge".to_owned()),
+            (Self::Deep(deep), higher, lower) => deep.merge(higher, lower, Sides::Separate),
         }
     }
 }
 
-fn flatten_into(unique: &mut Vec<Value>, value: &Value) {
-    match value {
-        Value::Array(items) => items.iter().for_each(|item| flatten_into(unique, item)),
-        item if unique.contains(item) => {}
-        item => unique.push(item.clone()),
-    }
-}
-
-fn deep(higher: &Value, lower: Value) -> Value {
-    match (higher, lower) {
-        (Value::Null, lower) => lower,
-        (Value::Object(higher), Value::Object(mut lower)) => {
-            for (key, value) in higher {
-                let merged = match lower.remove(key) {
-                    Some(below) => deep(value, below),
-                    None => value.clone(),
-                };
-                lower.insert(key.clone(), merged);
+impl Deep {
+    fn with(self, (key, value): (&String, &Value)) -> Option<Self> {
+        Some(match (key.as_str(), value) {
+            ("knockout_prefix" | "sort_merged_arrays" | "merge_hash_arrays", Value::Null)
+            | ("merge_debug", _) => self,
+            ("knockout_prefix", Value::String(prefix)) if !prefix.is_empty() => {
+                Self { knockout: Some((prefix.clone(), Regex::new(&format!("(?m)^{prefix}")).ok()?)), ..self }
             }
-            Value::Object(lower)
+            ("sort_merged_arrays", Value::Bool(sorts)) => Self { sorts: *sorts, ..self },
+            ("merge_hash_arrays", Value::Bool(merges)) => Self { merges_hash_arrays: *merges, ..self },
+            _ => return None,
+        })
+    }
+
+    fn merge(&self, higher: Value, lower: Value, sides: Sides) -> Result<Value, String> {
+        let inner = if sides == Sides::Separate { Sides::Separate } else { Sides::Same };
+        Ok(match (higher, lower) {
+            (Value::Null, lower) => lower,
+            (higher, Value::Null | Value::Bool(false)) => higher,
+            (Value::Object(higher), Value::Object(mut lower)) => {
+                for (key, value) in higher {
+                    let merged = match lower.remove(&key) {
+                        None | Some(Value::Null | Value::Bool(false)) => {
+                            self.merge(value.clone(), value, Sides::Copies)?
+                        }
+                        Some(below) => self.merge(value, below, inner)?,
+                    };
+                    lower.insert(key, merged);
+                }
+                Value::Object(lower)
+            }
+            (Value::Object(higher), lower) if higher.is_empty() => lower,
+            // The gem takes the first key as it is, and merges the others with themselves.
+            (Value::Object(higher), _) => {
+                let (is_one, higher) = (higher.len() == 1, Value::Object(higher));
+                if !is_one && self.merge(higher.clone(), higher.clone(), Sides::Same)? != higher {
+                    return Err("a map replaces another kind of value, and Puppet's result depends on the order of its keys".to_owned());
+                }
+                higher
+            }
+            (Value::Array(higher), Value::Array(lower)) => Value::Array(self.lists(higher, lower, sides)?),
+            (Value::Array(higher), _) => {
+                higher.into_iter().filter(|item| self.knocked_out(item).is_none()).collect()
+            }
+            (higher, _) if self.knocked_out(&higher).is_some() => Value::from(""),
+            (higher, _) => higher,
+        })
+    }
+
+    fn lists(
+        &self,
+        mut higher: Vec<Value>,
+        mut lower: Vec<Value>,
+        sides: Sides,
+    ) -> Result<Vec<Value>, String> {
+        let is_bare = |item: &Value| self.knockout.as_ref().is_some_and(|(prefix, _)| item == prefix);
+        if higher.iter().any(is_bare) {
+            lower.clear();
+            higher.retain(|item| sides != Sides::Same && !is_bare(item));
         }
-        (Value::Array(higher), Value::Array(lower)) => {
-            let mut united = vec![];
-            for item in lower.iter().chain(higher) {
-                if !united.contains(item) {
-                    united.push(item.clone());
+        if sides == Sides::Same {
+            higher = self.knock_out_within(higher);
+            lower.clone_from(&higher);
+        } else {
+            let marked: BTreeSet<String> = higher
+                .iter()
+                .filter_map(|item| Some([self.knocked_out(item)?, item.to_string()]))
+                .flatten()
+                .collect();
+            lower.retain(|item| marked.is_empty() || !marked.contains(&item.to_string()));
+            higher.retain(|item| self.knocked_out(item).is_none());
+        }
+        let mut merged = if self.merges_hash_arrays && higher.iter().chain(&lower).all(Value::is_object) {
+            let inner = if sides == Sides::Separate { Sides::Separate } else { Sides::Same };
+            let mut higher = higher.into_iter();
+            let pairs =
+                lower.into_iter().map(|lower| self.merge(higher.next().unwrap_or_default(), lower, inner));
+            let pairs: Vec<Value> = pairs.collect::<Result<_, _>>()?;
+            pairs.into_iter().chain(higher).collect()
+        } else {
+            unique([lower, higher].concat())
+        };
+        if self.sorts {
+            sort(&mut merged)?;
+        }
+        Ok(merged)
+    }
+
+    /// Removes marked elements from a list while it walks the list, as the gem does. That loses other elements too.
+    fn knock_out_within(&self, mut items: Vec<Value>) -> Vec<Value> {
+        let (mut read, mut kept) = (0, 0);
+        while let Some(item) = items.get(read).cloned() {
+            match self.knocked_out(&item) {
+                Some(target) => items.retain(|other| {
+                    *other != item && serde_json::to_string(other).is_ok_and(|other| other != target)
+                }),
+                None => {
+                    items[kept] = item;
+                    kept += 1;
                 }
             }
-            Value::Array(united)
+            read += 1;
         }
-        (higher, _) => higher.clone(),
+        items.truncate(kept);
+        items
+    }
+
+    /// Returns the JSON of the text that a marked text removes.
+    fn knocked_out(&self, value: &Value) -> Option<String> {
+        let (text, (_, pattern)) = value.as_str().zip(self.knockout.as_ref())?;
+        Some(pattern.replace_all(text, ""))
+            .filter(|rest| rest != text)
+            .map(|rest| Value::from(rest).to_string())
     }
 }
 
-/// Returns the paths below a key at which resolution would merge the layers differently from Hiera.
-pub(super) fn exceptions<'v>(strategy: Strategy, values: &[&'v Value]) -> Vec<Vec<&'v str>> {
-    let mut found = vec![];
-    match strategy {
-        Strategy::First => {}
-        Strategy::Unique if values.len() > 1 => found.push(vec![]),
-        Strategy::Unique => {}
-        Strategy::Deep => deep_exceptions(values, &mut vec![], &mut found),
-    }
-    found
-}
-
-fn deep_exceptions<'v>(values: &[&'v Value], at: &mut Vec<&'v str>, found: &mut Vec<Vec<&'v str>>) {
-    if values.len() < 2 {
-        return;
-    }
-    let maps: Vec<&'v Map<String, Value>> = values.iter().filter_map(|value| value.as_object()).collect();
-    if maps.len() == values.len() {
-        let keys: BTreeSet<&'v String> = maps.iter().flat_map(|map| map.keys()).collect();
-        for key in keys {
-            let below: Vec<&'v Value> = maps.iter().filter_map(|map| map.get(key)).collect();
-            at.push(key);
-            deep_exceptions(&below, at, found);
-            at.pop();
-        }
-    } else if !values.iter().all(|value| value.is_string() || value.is_number() || value.is_boolean()) {
-        found.push(at.clone());
-    }
-}
-
-/// Encodes a value for a tree, with nulls as explicit markers.
-pub(super) fn literal(value: &Value) -> Value {
+fn flat(value: Value) -> Vec<Value> {
     match value {
-        Value::Null => json!({"$null": true}),
-        Value::Array(items) => items.iter().map(literal).collect(),
-        Value::Object(map) => {
-            Value::Object(map.iter().map(|(key, value)| (key.clone(), literal(value))).collect())
-        }
-        scalar => scalar.clone(),
+        Value::Array(items) => items.into_iter().flat_map(flat).collect(),
+        other => vec![other],
     }
 }
 
-/// Encodes a value for places that read variables. Text that looks like a variable stays literal.
-pub(super) fn escaped(value: Value) -> Value {
-    match value {
-        Value::String(text) => Value::String(text.replace("${", "$${")),
-        Value::Array(items) => items.into_iter().map(escaped).collect(),
-        Value::Object(map) => {
-            Value::Object(map.into_iter().map(|(key, value)| (key, escaped(value))).collect())
-        }
-        scalar => scalar,
-    }
+fn unique(mut items: Vec<Value>) -> Vec<Value> {
+    let mut seen = BTreeSet::new();
+    items.retain(|item| seen.insert(item.to_string()));
+    items
 }
 
-/// Inserts a value at a path of a tree, and creates the maps on the way.
-pub(super) fn place<'k>(tree: &mut Map<String, Value>, keys: impl Iterator<Item = &'k str>, value: Value) {
-    let mut keys: Vec<&str> = keys.collect();
-    let Some(last) = keys.pop() else { return };
-    let mut at = tree;
-    for key in keys {
-        let below = at.entry(key).or_insert_with(|| json!({}));
-        if !below.is_object() {
-            *below = json!({});
-        }
-        let Value::Object(below) = below else { return };
-        at = below;
+/// Sorts texts or numbers. Ruby compares neither one with the other, nor maps.
+fn sort(items: &mut [Value]) -> Result<(), String> {
+    if items.iter().all(Value::is_string) {
+        items.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+    } else if items.iter().all(Value::is_number) {
+        items.sort_by(|a, b| a.as_f64().partial_cmp(&b.as_f64()).unwrap_or(Ordering::Equal));
+    } else if items.iter().any(|item| *item != items[0]) {
+        return Err("sort_merged_arrays meets a list that has not only texts, or only numbers".to_owned());
     }
-    at.insert(last.to_owned(), value);
+    Ok(())
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
+use driftless_format::text;
 use driftless_format::time::{human_duration, parse_duration, rfc3339};
 use serde_json::{Value, json};
 
@@ -224,7 +225,7 @@ fn warn(answer: &Value) {
 /// Returns the text itself, or the file's content for `@FILE`.
 pub(in crate::cli::commands) fn from_file(text: &str) -> Result<String, Failure> {
     let Some(file) = text.strip_prefix('@') else { return Ok(text.to_owned()) };
-    let read = std::fs::read_to_string(file).map_err(|source| Failure::io("read", file, source))?;
+    let read = text::read_file(file).map_err(|source| Failure::io("read", file, source))?;
     Ok(read.trim().to_owned())
 }
 
@@ -241,8 +242,8 @@ fn expires(value: &Value) -> String {
 /// Reads one site name a line. Empty lines and lines that start with # are skipped.
 fn site_names(file: &str) -> Result<Vec<String>, Failure> {
     let text = match file {
-        "-" => std::io::read_to_string(std::io::stdin()),
-        file => std::fs::read_to_string(file),
+        "-" => text::read(std::io::stdin()),
+        file => text::read_file(file),
     };
     let text = text.map_err(|source| Failure::io("read", file, source))?;
     let names: Vec<String> = text

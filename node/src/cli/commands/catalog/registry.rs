@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
-use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use driftless_content::Digest;
@@ -16,16 +15,14 @@ use driftless_fleet::clock::now_ms;
 use serde::Deserialize as _;
 use serde_json::Value;
 use ureq::http::Response;
-use ureq::tls::{Certificate, TlsConfig};
 use ureq::{Agent, Body};
 
 use super::images::{Bytes, Images};
 use super::login::{self, Login};
 use super::{items, text};
+use crate::cli::client::web;
 use crate::cli::failure::Failure;
 
-/// Longest wait for a connection, and for the next bytes.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Most pages of one list of tags or referrers, and its most bytes.
 const PAGES_MAX: usize = 1_000;
 const LIST_BYTES_MAX: usize = 16 << 20;
@@ -53,21 +50,8 @@ impl Registry {
             if reference.registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { &reference.registry };
         let name =
             host.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(host, |(name, _)| name);
-        let is_local = name == "localhost"
-            || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let roots = rustls_native_certs::load_native_certs().certs;
-        let tls = TlsConfig::builder()
-            .root_certs(roots.iter().map(|root| Certificate::from_der(root).to_owned()).into())
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let config = Agent::config_builder()
-            .tls_config(tls.build())
-            .proxy(ureq::Proxy::try_from_env().filter(|_| !is_local))
-            .http_status_as_error(false)
-            .user_agent(concat!("driftless/", env!("CARGO_PKG_VERSION")))
-            .redirect_auth_headers(ureq::config::RedirectAuthHeaders::Never)
-            .timeout_connect(Some(PATIENCE))
-            .timeout_per_read(Some(PATIENCE));
-        let agent = config.build().new_agent();
+        let is_local = web::is_local(name);
+        let agent = web::agent(is_local);
         let is_plain = is_plain || (is_local && agent.get(format!("https://{host}/v2/")).call().is_err());
         let origin = format!("{}://{host}", if is_plain { "http" } else { "https" });
         Ok(Self {
@@ -159,7 +143,13 @@ impl Registry {
     fn list(&self, mut path: String, field: &str) -> Result<Option<Vec<Value>>, Failure> {
         let (mut entries, mut bytes) = (vec![], 0);
         for page in 0..PAGES_MAX {
-            let Some(response) = self.get(&path)? else { return Ok((page > 0).then_some(entries)) };
+            let Some(response) = self.get(&path)? else {
+                return if page == 0 {
+                    Ok(None)
+                } else {
+                    Err(self.refusal(&format!("lacks a later page of its {field}")))
+                };
+            };
             let link = response.headers().get("link").and_then(|link| link.to_str().ok());
             let link = link.and_then(|link| Some(link.split_once('<')?.1.split_once('>')?.0));
             let next = link.map(|link| link.strip_prefix(&self.origin).unwrap_or(link).to_owned());

@@ -173,6 +173,8 @@ impl Edge {
             exit_with_stdin: self.daemon.exit_with_stdin,
             data_dir: usual.data_dir,
         };
+        settings::first_name("site", options.site.as_deref(), &options.data_dir)?;
+        settings::first_name("node", options.node.as_deref(), &options.data_dir)?;
         Ok((options, extras))
     }
 }

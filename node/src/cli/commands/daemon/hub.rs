@@ -104,6 +104,9 @@ impl Hub {
             exit_with_stdin: self.daemon.exit_with_stdin,
             data_dir: usual.data_dir,
         };
+        settings::first_name("name", options.name.as_deref(), &options.data_dir)?;
+        // A hub that joins takes its region from the token.
+        settings::first_name("region", options.join.is_none().then_some(&options.region), &options.data_dir)?;
         Ok((options, extras))
     }
 }
@@ -143,5 +146,22 @@ mod tests {
         std::fs::write(&file, "regoin = \"eu\"\n").unwrap();
         let failure = options(&format!("driftless hub --config {}", file.display())).unwrap_err();
         assert!(failure.to_string().contains("regoin"), "{failure}");
+    }
+
+    #[test]
+    fn a_first_start_refuses_a_name_that_it_could_not_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("hub.toml");
+        let line = format!("driftless hub --data-dir {}", dir.path().display());
+        for (setting, value) in [("region", "EU"), ("region", "eu_west"), ("name", "eu.1")] {
+            // Notepad saves UTF-16.
+            let text = format!("\u{feff}{setting} = \"{value}\"\r\n");
+            std::fs::write(&file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())
+                .unwrap();
+            for told in [format!("--config {}", file.display()), format!("--{setting} {value}")] {
+                let failure = options(&format!("{line} {told}")).unwrap_err().to_string();
+                assert!(failure.starts_with(&format!("{setting}: \"{value}\" must")), "{failure}");
+            }
+        }
     }
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use clap::Args;
 use driftless_content::blobs::Limits;
+use driftless_core::schema::names::check_dns_label;
 use driftless_core::store::StoreEngine;
 use driftless_format::size::parse_size;
+use driftless_format::text;
 use driftless_format::time::parse_duration;
 use driftless_identity::NodeIdentity;
 use serde::de::DeserializeOwned;
@@ -65,7 +67,7 @@ pub(in crate::cli::commands) fn read<T: DeserializeOwned + Default>(
 ) -> Result<T, Failure> {
     let Some(file) = file else { return Ok(T::default()) };
     let shown = file.display().to_string();
-    let text = std::fs::read_to_string(file).map_err(|source| Failure::io("read", shown.clone(), source))?;
+    let text = text::read_file(file).map_err(|source| Failure::io("read", shown.clone(), source))?;
     toml::from_str(&text).map_err(|error| Failure::Usage(format!("{shown}: {error}")))
 }
 
@@ -85,7 +87,7 @@ pub(in crate::cli::commands) fn join_token(
     if size > TOKEN_BYTES_MAX {
         return Err(Failure::Usage(format!("{file} has {size} bytes and is no token")));
     }
-    let text = std::fs::read_to_string(file).map_err(failed)?;
+    let text = text::read_file(file).map_err(failed)?;
     Ok(Some(text.trim().to_owned()))
 }
 
@@ -120,9 +122,23 @@ pub(in crate::cli::commands) fn duration(
     }
 }
 
-/// Returns the given list, or the settings file's if the given one is empty.
+/// Refuses a name that the first start would keep for good. Later starts do not read it.
+pub(in crate::cli::commands) fn first_name(
+    setting: &str,
+    name: Option<&str>,
+    data_dir: &Path,
+) -> Result<(), Failure> {
+    let checked = name.filter(|_| !NodeIdentity::exists(data_dir)).map_or(Ok(()), check_dns_label);
+    checked.map_err(|why| Failure::Usage(format!("{setting}: {why}")))
+}
+
+/// Returns the given list, or the settings file's if the given one is empty. Commas divide entries, as in a flag.
 pub(in crate::cli::commands) fn list(given: Vec<String>, file: Option<Vec<String>>) -> Vec<String> {
-    if given.is_empty() { file.unwrap_or_default() } else { given }
+    if given.is_empty() {
+        file.iter().flatten().flat_map(|entry| entry.split(',')).map(str::to_owned).collect()
+    } else {
+        given
+    }
 }
 
 /// Makes a path absolute, so that it does not depend on the working directory of the daemon's commands.

@@ -1,57 +1,54 @@
 //! `import` reads files of other systems and writes their resources through the API.
 //!
-//! A separate thread reads the file, and the number of pending requests is limited. The command first compares each
-//! resource with the existing one. A daily import of a file therefore writes only the differences. Values that others
-//! set on an imported resource stay.
+//! The command first compares each resource with the existing one. A daily import of a file therefore writes only the
+//! differences. Values that others set on an imported resource stay.
 
+mod channels;
+mod fetch;
+mod file;
+mod known;
 mod send;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use clap::Args;
-use driftless_format::import::{Format, HieraOptions, ImportError, Options, Report, run};
-use futures_util::StreamExt as _;
-use serde_json::Value;
-use tokio::sync::mpsc;
-use tokio::time::Instant;
+use driftless_format::import::{DEFAULT_MAPPING, Format, HieraOptions, Mapping, Options};
 
-use crate::cli::arguments::Intent;
+use crate::cli::arguments::{Global, Intent, Limit};
 use crate::cli::client::context::Session;
 use crate::cli::client::query::batch;
 use crate::cli::commands::fleet::limit;
 use crate::cli::failure::Failure;
+use crate::cli::output::note::note;
 use crate::cli::output::print;
-use send::Outcome;
 
-pub(in crate::cli) use send::Sender;
+use send::REQUESTS;
 
-/// Most requests under way, unless the user sets another limit.
-pub(in crate::cli) const REQUESTS: usize = 16;
+pub(in crate::cli) use file::import_file;
+pub(in crate::cli) use send::Job;
+
 /// Highest limit that a user can set. A node refuses more requests.
 const REQUESTS_MAX: usize = 128;
-/// Most resources that are read and wait to be sent.
-const WAITING_MAX: usize = 256;
-/// Pause between two progress messages.
-const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// Most refusals that are printed in full.
-const TOLD_MAX: u64 = 20;
 
 /// Import files of other systems: Helm indexes, Hiera hierarchies, Kubernetes nodes, tables of machines and stores
 ///
-/// The command detects the format from the first bytes of a file. A repeated import writes only the differences. Only
-/// a site's own edge can write its machines, so import them there. For Driftless manifests, use `driftless apply`.
+/// The content of a file tells its format and its encoding. --dry-run shows what each column and the first rows
+/// become. A repeated import writes only the differences, and moves no channel unasked. Only a site's own edge can write
+/// its machines, so import them there. For Driftless manifests, use `driftless apply`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  driftless import index.yaml --repository https://charts.example
-  driftless import stores.csv --label class=store --region eu
+  driftless import index.yaml --repository https://charts.example --fetch
+  driftless import stores.csv --label class=store --region eu --dry-run
+  driftless import stores.csv --id-column Filiale --label-column city=Ort
+  driftless import --show-mapping > mapping.yaml
   driftless import nodes.json --site store-17 --data-dir edge
-  driftless import stores.csv.zst --format sites-csv --dry-run
-  driftless import control/hiera.yaml --data hieradata --nodes nodes.csv")]
+  driftless import control/hiera.yaml --data hieradata --nodes nodes.csv
+
+The exit code is 1 if a file or an entry is left out, or if a key of Hiera is not exact.")]
 pub struct Import {
     /// Files, optionally compressed with zstd; - for standard input
-    #[arg(required = true, value_name = "FILE")]
+    #[arg(required_unless_present = "show_mapping", value_name = "FILE")]
     pub files: Vec<String>,
     /// The format of the files, if it cannot be detected
     #[arg(
@@ -78,13 +75,37 @@ pub struct Import {
     /// The column with the region of a store
     #[arg(long, value_name = "NAME")]
     pub region_column: Option<String>,
-    /// The column with the number of a store
+    /// The column with the number of a store, or with the name of a node of Hiera
     #[arg(long, value_name = "NAME")]
     pub id_column: Option<String>,
+    /// Make a label of a column of stores; may be repeated
+    #[arg(long = "label-column", value_name = "[KEY=]COLUMN")]
+    pub label_columns: Vec<String>,
+    /// Make an annotation of a column of stores; may be repeated
+    #[arg(long = "annotation-column", value_name = "[KEY=]COLUMN")]
+    pub annotation_columns: Vec<String>,
+    /// Leave a column of stores out, without a note; may be repeated
+    #[arg(long = "ignore-column", value_name = "COLUMN")]
+    pub ignored_columns: Vec<String>,
+    /// A YAML file that says what the columns of stores become, where that differs from the defaults
+    #[arg(long, value_name = "FILE")]
+    pub mapping: Option<String>,
+    /// Print the default mapping, and import nothing
+    #[arg(long, conflicts_with_all = ["files", "mapping"])]
+    pub show_mapping: bool,
+    /// Download the charts that have no digest in the index, and compute it
+    #[arg(long)]
+    pub fetch: bool,
+    /// Move the channels stable and beta, and those in an app's spec.follow, to the newest versions
+    #[arg(long)]
+    pub move_channels: bool,
+    /// Delete the profiles and overrides of an earlier import that Hiera no longer gives
+    #[arg(long)]
+    pub prune: bool,
     /// A CSV file with the nodes of a Hiera hierarchy
     ///
-    /// The first column has the name. Each further column has a variable of the hierarchy's paths, which becomes a
-    /// label. Other variables become claims that sites report.
+    /// The first column has the name. Each further column has a variable or a fact, which becomes a label. Other
+    /// variables of the hierarchy's paths become claims that sites report.
     #[arg(long, value_name = "FILE")]
     pub nodes: Option<String>,
     /// The directory of a Hiera hierarchy's data, relative to the hierarchy's file
@@ -94,31 +115,67 @@ pub struct Import {
     #[arg(long, value_name = "N", default_value_t = REQUESTS)]
     pub concurrency: usize,
     /// Refuse a file that changes more sites than this; a number also passes the namespace's limit
+    ///
+    /// Without this option, channels move only if that changes at most 25% of the sites.
     #[arg(long, value_name = "NUMBER|PERCENT")]
     pub max_sites: Option<String>,
+    /// Move channels for as many sites as the namespace allows
+    #[arg(long, short)]
+    pub yes: bool,
     /// The reason and the dry run.
     #[command(flatten)]
     pub intent: Intent,
 }
 
 impl Import {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let format = self.format.as_deref().map(parse_format).transpose()?;
-        let options = self.options(&session.namespace)?;
-        let concurrency = self.concurrency.clamp(1, REQUESTS_MAX);
-        let mut refused = 0;
-        let is_limited = self.max_sites.is_some() || limit::of(session, &session.namespace).await?.is_some();
-        // A file may hold any number of resources.
-        let batch = batch(usize::MAX)?;
-        for file in &self.files {
-            let sender = Sender::new(session, self.intent.reason.as_deref(), self.intent.dry_run())
-                .in_batch(batch.as_deref());
-            let sender = if is_limited { sender.limited(self.max_sites.as_deref()) } else { sender };
-            let done = import_file(&sender, file, format, &options, concurrency).await?;
-            print::out(&format!("{}{}\n", done.summary(file), self.intent.suffix()))?;
-            refused += done.refused();
+    pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+        if self.show_mapping {
+            return print::out(DEFAULT_MAPPING);
         }
-        if refused > 0 { Err(Failure::Told(1)) } else { Ok(()) }
+        let session = &Session::open(global)?;
+        let format = self.format.as_deref().map(parse_format).transpose()?;
+        let mut job = Job::new(session, self.options(&session.namespace)?, self.intent.reason.as_deref());
+        job.extras.mapping = self.mapping()?;
+        job.concurrency = self.concurrency.clamp(1, REQUESTS_MAX);
+        job.dry_run = self.intent.dry_run();
+        // A file may hold any number of resources.
+        job.batch = batch(usize::MAX)?;
+        job.is_limited = self.max_sites.is_some() || limit::of(session, &session.namespace).await?.is_some();
+        let limit = Limit { max_sites: self.max_sites.clone().unwrap_or("25%".to_owned()), yes: self.yes };
+        job.max_sites = self.max_sites.as_ref().and(limit.max_sites());
+        job.max_sites_of_channels = limit.max_sites();
+        (job.fetches, job.moves_channels, job.prunes) = (self.fetch, self.move_channels, self.prune);
+        let mut is_whole = true;
+        for file in &self.files {
+            match import_file(&job, file, format).await {
+                Ok(done) => {
+                    print::out(&format!("{}{}\n", done.summary(file), self.intent.suffix()))?;
+                    is_whole &= done.is_whole();
+                }
+                Err(failure)
+                    if matches!(failure, Failure::Import(_)) || send::refusal(&failure).is_some() =>
+                {
+                    note(&failure.report().unwrap_or_default());
+                    is_whole = false;
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        if is_whole { Ok(()) } else { Err(Failure::Told(1)) }
+    }
+
+    fn mapping(&self) -> Result<Mapping, Failure> {
+        let mut mapping = self.mapping.as_deref().map(Mapping::read).transpose()?.unwrap_or_default();
+        for text in &self.label_columns {
+            mapping.add_label(text).map_err(|why| Failure::Usage(format!("--label-column: {why}")))?;
+        }
+        for text in &self.annotation_columns {
+            mapping
+                .add_annotation(text)
+                .map_err(|why| Failure::Usage(format!("--annotation-column: {why}")))?;
+        }
+        self.ignored_columns.iter().for_each(|column| mapping.ignore(column));
+        Ok(mapping)
     }
 
     fn options(&self, namespace: &str) -> Result<Options, Failure> {
@@ -148,106 +205,4 @@ fn parse_format(name: &str) -> Result<Format, Failure> {
         name => name,
     };
     Ok(Format::parse(name)?)
-}
-
-/// The result of a file's import.
-#[derive(Debug)]
-pub(in crate::cli) struct Done {
-    report: Report,
-    counts: BTreeMap<(&'static str, Outcome), u64>,
-}
-
-impl Done {
-    /// Returns the number of entries and resources that the command or the node refused.
-    pub(in crate::cli) fn refused(&self) -> u64 {
-        let by_node: u64 = self
-            .counts
-            .iter()
-            .filter(|((_, outcome), _)| *outcome == Outcome::Refused)
-            .map(|(_, count)| count)
-            .sum();
-        by_node + u64::try_from(self.report.refused).unwrap_or(u64::MAX)
-    }
-
-    /// Returns a summary as one line.
-    pub(in crate::cli) fn summary(&self, file: &str) -> String {
-        let counts: Vec<String> = self
-            .counts
-            .iter()
-            .map(|((plural, outcome), count)| format!("{count} {plural} {}", outcome.said()))
-            .collect();
-        let mut parts = if counts.is_empty() { vec!["nothing".to_owned()] } else { counts };
-        if self.report.repeated > 0 {
-            parts.push(format!("{} entries repeated", self.report.repeated));
-        }
-        if self.report.refused > 0 {
-            parts.push(format!("{} entries not understood", self.report.refused));
-        }
-        format!("{file}: {}", parts.join(", "))
-    }
-}
-
-/// Imports one file.
-pub(in crate::cli) async fn import_file(
-    sender: &Sender<'_>,
-    file: &str,
-    format: Option<Format>,
-    options: &Options,
-    concurrency: usize,
-) -> Result<Done, Failure> {
-    let (queue, mut resources) = mpsc::channel::<Value>(WAITING_MAX);
-    let reading = {
-        let file = file.to_owned();
-        let options = options.clone();
-        tokio::task::spawn_blocking(move || {
-            // After a failed send the channel is closed. The thread then reads the rest of the file without effect.
-            run(&file, format, &options, &mut |resource| drop(queue.blocking_send(resource)))
-        })
-    };
-    let mut read = futures_util::stream::poll_fn(|context| resources.poll_recv(context));
-    // Under a limit, the node judges the whole file before it gets any of it.
-    let mut whole = vec![];
-    if sender.is_limited() {
-        whole = read.by_ref().collect().await;
-        sender.check(&whole).await?;
-    }
-    let read = futures_util::stream::iter(whole).chain(read);
-    let mut sent = read.map(|resource| sender.send(resource)).buffer_unordered(concurrency);
-    let mut counts: BTreeMap<(&'static str, Outcome), u64> = BTreeMap::new();
-    let mut total = 0u64;
-    let mut told = 0u64;
-    let mut say_at = Instant::now() + PROGRESS_EVERY;
-    while let Some(outcome) = sent.next().await {
-        let (plural, outcome, complaint) = outcome?;
-        *counts.entry((plural, outcome)).or_default() += 1;
-        total += 1;
-        if let Some(complaint) = complaint {
-            told += 1;
-            match told {
-                ..=TOLD_MAX => crate::cli::output::note::note(&complaint),
-                told if told == TOLD_MAX + 1 => {
-                    crate::cli::output::note::note("more were refused; they are only counted")
-                }
-                _ => {}
-            }
-        }
-        if Instant::now() >= say_at {
-            crate::cli::output::note::note(&format!("{file}: {total} so far"));
-            say_at = Instant::now() + PROGRESS_EVERY;
-        }
-    }
-    drop(sent);
-    let report =
-        reading.await.map_err(|error| Failure::Refused(format!("reading {file} failed: {error}")))?;
-    let report = report.inspect_err(|error| {
-        if total > 0 && !matches!(error, ImportError::Option { .. }) {
-            crate::cli::output::note::note(&format!(
-                "{file}: {total} were imported before this error; importing again is safe"
-            ));
-        }
-    })?;
-    for problem in report.problems.iter().take(usize::try_from(TOLD_MAX).unwrap_or(usize::MAX)) {
-        crate::cli::output::note::note(&format!("{file}: {problem}"));
-    }
-    Ok(Done { report, counts })
 }

@@ -162,7 +162,7 @@ impl File {
             .and_then(|mut file| file.write_all(offered.as_bytes()))
             .map_err(|source| Failure::io("write", shown(), source))?;
         open_editor(&self.path).await?;
-        std::fs::read_to_string(&self.path).map_err(|source| Failure::io("read", shown(), source))
+        driftless_format::text::read_file(&self.path).map_err(|source| Failure::io("read", shown(), source))
     }
 
     /// Keeps the file, and adds its path to the error.

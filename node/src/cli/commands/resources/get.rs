@@ -127,21 +127,23 @@ impl Get {
                 }
             };
             let path = path.with_some("at", self.at.as_deref());
-            // The rows of a table carry only names and labels by default. A sort may need any field.
-            let whole = self.shown.sort_by.as_ref().filter(|_| output.wants_table()).map(|_| "Object");
-            let path = path.with_some("includeObject", whole);
+            let path = path.with_some("includeObject", output.wants_table().then(|| self.row_object()));
             let answer = match one {
-                Named::All(_) => session.list(&path, output.wants_table()).await,
+                Named::All(_) => {
+                    session
+                        .list_with(&path, output.wants_table(), |item| Some(self.reduced(item, output)))
+                        .await
+                }
                 Named::One(..) => {
                     let ask = Ask::get(path.as_str()).as_table(output.wants_table());
                     session.client.json(ask).await.map_err(Failure::from)
                 }
             };
             match answer {
-                Ok(mut answer) => {
-                    self.hide_managed_fields(&mut answer);
-                    answers.push((resource, answer));
+                Ok(answer) if matches!(one, Named::One(..)) => {
+                    answers.push((resource, self.reduced(answer, output)))
                 }
+                Ok(answer) => answers.push((resource, answer)),
                 Err(failure) if failure.is_not_found() && self.ignore_not_found => {}
                 Err(failure) if failure.is_not_found() => missing.push(failure),
                 Err(failure) => return Err(failure),
@@ -230,17 +232,27 @@ impl Get {
             .with_some("fieldSelector", self.field_selector.as_deref())
     }
 
-    fn hide_managed_fields(&self, answer: &mut Value) {
-        if self.shown.show_managed_fields {
-            return;
+    /// Returns what the rows of a table have to carry. A sort may need any field.
+    fn row_object(&self) -> &'static str {
+        match self.shown.sort_by {
+            Some(_) => "Object",
+            None if self.all_namespaces || self.shown.show_labels => "Metadata",
+            None => "None",
         }
-        if answer["kind"] == "Table" {
-            return;
+    }
+
+    /// Drops what the output does not show of an object or a row. So a long list takes little memory.
+    fn reduced(&self, mut item: Value, output: &Output) -> Value {
+        if *output == Output::Name && self.shown.sort_by.is_none() {
+            item["metadata"] = json!({"name": item["metadata"]["name"]});
+            item.as_object_mut()
+                .into_iter()
+                .for_each(|fields| fields.retain(|key, _| key != "spec" && key != "status"));
+        } else if !self.shown.show_managed_fields {
+            let object = if output.wants_table() { item.get_mut("object") } else { Some(&mut item) };
+            object.into_iter().for_each(hide_managed_fields);
         }
-        match answer.get_mut("items").and_then(Value::as_array_mut) {
-            Some(items) => items.iter_mut().for_each(hide_managed_fields),
-            None => hide_managed_fields(answer),
-        }
+        item
     }
 }
 

@@ -74,7 +74,7 @@ impl Patch {
             (Some(text), _) => ("--patch".to_owned(), text.clone()),
             (None, Some(file)) => {
                 let shown = file.display().to_string();
-                let text = std::fs::read_to_string(file);
+                let text = driftless_format::text::read_file(file);
                 (shown.clone(), text.map_err(|source| Failure::io("read", shown, source))?)
             }
             (None, None) => return Err(Failure::Usage("--patch or --patch-file is needed".to_owned())),

@@ -3,218 +3,260 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use driftless_core::json::canonical::same_value;
 use driftless_core::replica::merge_patch;
+use driftless_format::import::{Extras, Format, Options};
+use hyper::Method;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use crate::cli::client::ClientError;
+use super::known::{HIERA_MANAGER, Known, Live};
 use crate::cli::client::context::Session;
+use crate::cli::client::query::{Parameter, Query};
 use crate::cli::client::resource_names::{Resource, of_manifest};
+use crate::cli::client::{Ask, ClientError};
 use crate::cli::failure::Failure;
 use crate::cli::manifest::preview::Planned;
 use crate::cli::manifest::three_way;
 
+/// Most requests under way, unless the user sets another limit.
+pub(super) const REQUESTS: usize = 16;
+
+/// What a user asks of an import.
+pub(in crate::cli) struct Job<'a> {
+    pub(super) session: &'a Session,
+    pub(super) options: Options,
+    pub(super) extras: Extras,
+    pub(super) concurrency: usize,
+    reason: Option<&'a str>,
+    pub(super) dry_run: Option<&'static str>,
+    /// Marks the writes as parts of one command.
+    pub(super) batch: Option<String>,
+    /// Whether the user or the namespace limits the sites that a file may change.
+    pub(super) is_limited: bool,
+    pub(super) max_sites: Option<Parameter<'a>>,
+    pub(super) max_sites_of_channels: Option<Parameter<'a>>,
+    pub(super) fetches: bool,
+    pub(super) moves_channels: bool,
+    pub(super) prunes: bool,
+}
+
 /// The result for one resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Sent {
+    pub(super) plural: &'static str,
+    pub(super) outcome: Outcome,
+    /// The words of the node, if it refused.
+    pub(super) complaint: Option<String>,
+}
+
+/// What became of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::cli) enum Outcome {
+pub(super) enum Outcome {
     Created,
     Configured,
     Unchanged,
+    Moved,
+    Deleted,
+    Outdated,
     Refused,
 }
 
-impl Outcome {
-    pub(super) fn said(self) -> &'static str {
-        match self {
-            Self::Created => "created",
-            Self::Configured => "configured",
-            Self::Unchanged => "unchanged",
-            Self::Refused => "refused",
+/// Sends the resources of one file.
+pub(super) struct Sender<'a> {
+    pub(super) job: &'a Job<'a>,
+    format: Format,
+    /// The existing resources, listed once for each kind.
+    known: Mutex<BTreeMap<&'static str, Arc<Known>>>,
+}
+
+impl<'a> Job<'a> {
+    pub(in crate::cli) fn new(session: &'a Session, options: Options, reason: Option<&'a str>) -> Self {
+        Self {
+            session,
+            options,
+            extras: Extras::default(),
+            concurrency: REQUESTS,
+            reason,
+            dry_run: None,
+            batch: None,
+            is_limited: false,
+            max_sites: None,
+            max_sites_of_channels: None,
+            fetches: false,
+            moves_channels: false,
+            prunes: false,
         }
+    }
+
+    /// Returns the path for a write, without a limit.
+    pub(super) fn path(&self, resource: Resource, name: Option<&str>) -> Query {
+        let path = resource.path(Some(&self.session.namespace), name);
+        path.with_some("reason", self.reason)
+            .with_some("dryRun", self.dry_run)
+            .with_some("batch", self.batch.as_deref())
     }
 }
 
-/// The existing resources of a kind, by name.
-type Known = Arc<BTreeMap<String, Value>>;
-
-/// Sends the resources of one import.
-pub(in crate::cli) struct Sender<'a> {
-    session: &'a Session,
-    reason: Option<&'a str>,
-    dry_run: Option<&'static str>,
-    is_limited: bool,
-    max_sites: Option<&'a str>,
-    batch: Option<&'a str>,
-    /// The existing resources, listed once for each kind and namespace.
-    known: Mutex<BTreeMap<(&'static str, String), Known>>,
+impl Sent {
+    /// Takes the answer to a write. A refusal by the node is a result, and any other error ends the import.
+    pub(super) fn of(
+        resource: Resource,
+        name: &str,
+        written: Result<Outcome, Failure>,
+    ) -> Result<Self, Failure> {
+        match written {
+            Ok(outcome) => Ok(Self { plural: resource.plural, outcome, complaint: None }),
+            Err(failure) => {
+                let Some(why) = refusal(&failure) else { return Err(failure) };
+                let complaint = Some(format!("{}: {why}", resource.reported(name)));
+                Ok(Self { plural: resource.plural, outcome: Outcome::Refused, complaint })
+            }
+        }
+    }
 }
 
 impl<'a> Sender<'a> {
-    pub(in crate::cli) fn new(
-        session: &'a Session,
-        reason: Option<&'a str>,
-        dry_run: Option<&'static str>,
-    ) -> Self {
-        Self {
-            session,
-            reason,
-            dry_run,
-            is_limited: false,
-            max_sites: None,
-            batch: None,
-            known: Mutex::default(),
-        }
+    pub(super) fn new(job: &'a Job<'a>, format: Format) -> Self {
+        Self { job, format, known: Mutex::default() }
     }
 
-    /// Makes the import keep to the namespace's limit, and to the user's.
-    pub(super) fn limited(self, max_sites: Option<&'a str>) -> Self {
-        Self { is_limited: true, max_sites, ..self }
-    }
-
-    /// Marks the writes as parts of one command.
-    pub(super) fn in_batch(self, batch: Option<&'a str>) -> Self {
-        Self { batch, ..self }
-    }
-
-    pub(super) fn is_limited(&self) -> bool {
-        self.is_limited
-    }
-
-    /// Refuses resources that together change too many sites. The node judges new apps and releases one by one.
-    pub(super) async fn check(&self, all: &[Value]) -> Result<(), Failure> {
-        let mut planned = Planned::default();
-        for wanted in all {
-            // Sending names what is incomplete.
-            let Ok((resource, namespace, name)) = of_manifest(wanted) else { continue };
-            let known = self.known(resource, namespace.as_deref().unwrap_or(&self.session.namespace)).await?;
-            match known.get(&name) {
-                None if matches!(resource.kind, "Profile" | "Override") => {
-                    planned.change(resource, &Value::Null, wanted.clone())
-                }
-                None => {}
-                Some(live) => {
-                    let Some(patch) = patch(live, wanted) else { continue };
-                    let mut would_be = live.clone();
-                    merge_patch(&mut would_be, &patch);
-                    (would_be["apiVersion"], would_be["kind"]) =
-                        (wanted["apiVersion"].clone(), wanted["kind"].clone());
-                    planned.change(resource, live, would_be);
-                }
+    /// Adds a resource to the changes that the node judges together. It judges new releases one by one.
+    pub(super) async fn plan(&self, planned: &mut Planned, wanted: &Value) -> Result<(), Failure> {
+        let (resource, name) = identity(wanted)?;
+        match self.known(resource).await?.get(&name) {
+            None if matches!(resource.kind, "Profile" | "Override") => {
+                planned.change(resource, &Value::Null, wanted.clone())
+            }
+            None => {}
+            Some(live) => {
+                self.patch(&live, wanted).iter().for_each(|patch| plan_patch(planned, resource, &live, patch))
             }
         }
-        planned.check(self.session, self.max_sites.map(|limit| ("maxSites", limit))).await
+        Ok(())
     }
 
-    /// Sends one resource. A refusal by the node is a result, and any other error ends the import.
-    pub(super) async fn send(
-        &self,
-        wanted: Value,
-    ) -> Result<(&'static str, Outcome, Option<String>), Failure> {
-        let (resource, namespace, name) = of_manifest(&wanted)
-            .map_err(|why| Failure::Refused(format!("an imported resource is incomplete: {why}")))?;
-        let namespace = namespace.unwrap_or_else(|| self.session.namespace.clone());
-        match self.write(resource, &namespace, &name, &wanted).await {
-            Ok(outcome) => Ok((resource.plural, outcome, None)),
-            Err(Failure::Client(ClientError::Refused(refusal))) if refusal.code != 401 => {
-                let complaint = format!("{}: {}", resource.reported(&name), refusal.message);
-                Ok((resource.plural, Outcome::Refused, Some(complaint)))
-            }
-            Err(failure) => Err(failure),
-        }
+    pub(super) async fn send(&self, wanted: &Value) -> Result<Sent, Failure> {
+        let (resource, name) = identity(wanted)?;
+        Sent::of(resource, &name, self.write(resource, &name, wanted).await)
     }
 
-    async fn write(
-        &self,
-        resource: Resource,
-        namespace: &str,
-        name: &str,
-        wanted: &Value,
-    ) -> Result<Outcome, Failure> {
-        let parameters = |query: crate::cli::client::query::Query| {
-            query
-                .with_some("reason", self.reason)
-                .with_some("dryRun", self.dry_run)
-                .with_some("maxSites", self.max_sites)
-                .with_some("batch", self.batch)
+    async fn write(&self, resource: Resource, name: &str, wanted: &Value) -> Result<Outcome, Failure> {
+        let session = self.job.session;
+        let manager = (self.format == Format::Hiera).then_some(HIERA_MANAGER);
+        let path = |name| {
+            self.job
+                .path(resource, name)
+                .with_parameter(self.job.max_sites)
+                .with_some("fieldManager", manager)
         };
-        let known = self.known(resource, namespace).await?;
-        let Some(live) = known.get(name) else {
-            let path = parameters(resource.path(Some(namespace), None));
-            return match self.session.post(&path, wanted).await {
-                Ok(_) => Ok(Outcome::Created),
-                // The file names the resource twice, or another client has just created it.
+        // Profiles come before their sites, and many files of Hiera are for sites that come later.
+        let is_told = |warning: &str| !warning.contains("its selector matches no site");
+        let send = async |method, path: &Query, media_type, body: &Value| {
+            let answer = session
+                .client
+                .answer_telling(Ask::send_as(method, path.as_str(), media_type, body), &is_told)
+                .await;
+            answer.map(drop).map_err(Failure::from)
+        };
+        let live = match self.known(resource).await?.get(name) {
+            Some(live) => live,
+            None => match send(Method::POST, &path(None), "application/json", wanted).await {
+                // Another client has just created it.
                 Err(failure) if failure.is_already_there() => {
-                    let path = resource.path(Some(namespace), Some(name));
-                    let live = self.session.get(&path).await?;
-                    self.change(parameters(path), &live, wanted).await
+                    Live::of(session.get(&resource.path(Some(&session.namespace), Some(name))).await?)
                 }
-                Err(failure) => Err(failure),
-            };
+                created => return created.map(|()| Outcome::Created),
+            },
         };
-        self.change(parameters(resource.path(Some(namespace), Some(name))), live, wanted).await
-    }
-
-    async fn change(
-        &self,
-        path: crate::cli::client::query::Query,
-        live: &Value,
-        wanted: &Value,
-    ) -> Result<Outcome, Failure> {
-        match patch(live, wanted) {
+        match self.patch(&live, wanted) {
             None => Ok(Outcome::Unchanged),
-            Some(patch) => self.session.merge_patch(&path, &patch).await.map(|_| Outcome::Configured),
+            Some(patch) => send(Method::PATCH, &path(Some(name)), "application/merge-patch+json", &patch)
+                .await
+                .map(|()| Outcome::Configured),
         }
     }
 
-    async fn known(&self, resource: Resource, namespace: &str) -> Result<Known, Failure> {
-        let key = (resource.plural, if resource.namespaced { namespace.to_owned() } else { String::new() });
+    pub(super) async fn known(&self, resource: Resource) -> Result<Arc<Known>, Failure> {
         // The lock is held during the request, so that other resources of the kind wait for this list.
         let mut known = self.known.lock().await;
-        if let Some(found) = known.get(&key) {
-            return Ok(Arc::clone(found));
+        if !known.contains_key(resource.plural) {
+            known.insert(resource.plural, Arc::new(Known::list(self.job.session, resource).await?));
         }
-        let list = self.session.list(&resource.path(Some(namespace), None), false).await?;
-        let Value::Object(mut list) = list else {
-            return Err(Failure::answer("list", "it is no list"));
+        Ok(Arc::clone(&known[resource.plural]))
+    }
+
+    /// Returns the patch that gives a resource the imported values, unless it has them.
+    fn patch(&self, live: &Live, wanted: &Value) -> Option<Value> {
+        let mut wanted = wanted.clone();
+        wanted.as_object_mut()?.retain(|key, _| key != "apiVersion" && key != "kind");
+        if let Some(spec) = wanted["spec"].as_object_mut().filter(|_| self.format == Format::HelmIndex) {
+            // `helm repo index` writes new times, and a release keeps its first. Only `channels.rs` moves a channel.
+            spec.retain(|key, _| key != "created" && key != "channels");
+        }
+        let patch = match self.format {
+            Format::Hiera => three_way::difference(&replaced(live, &wanted), &wanted)?,
+            _ => three_way::patch(&live.resource, &wanted)?,
         };
-        let Some(Value::Array(items)) = list.remove("items") else {
-            return Err(Failure::answer("list", "it has no items"));
+        // A node may store 1.0 as 1, and drops empty metadata.
+        let mut patched = live.resource.clone();
+        merge_patch(&mut patched, &patch);
+        let is_empty = |value: &Value| value.is_null() || *value == json!({});
+        let is_same = |pointer: &&str| {
+            let [before, after] =
+                [&live.resource, &patched].map(|resource| resource.pointer(pointer).unwrap_or(&Value::Null));
+            same_value(before, after) || (is_empty(before) && is_empty(after))
         };
-        let named = |item: Value| Some((item["metadata"]["name"].as_str()?.to_owned(), item));
-        let found: Known = Arc::new(items.into_iter().filter_map(named).collect());
-        known.insert(key, Arc::clone(&found));
-        Ok(found)
+        (!["/metadata/labels", "/metadata/annotations", "/spec", "/status"].iter().all(is_same))
+            .then_some(patch)
     }
 }
 
-/// Returns the patch that gives a resource the imported values, unless it has them.
-fn patch(live: &Value, wanted: &Value) -> Option<Value> {
-    // An import only sets values and removes none, so it ignores the manifest that `apply` remembers.
-    let bare = json!({
-        "apiVersion": live["apiVersion"],
-        "kind": live["kind"],
-        "metadata": {
-            "name": live["metadata"]["name"],
-            "namespace": live["metadata"]["namespace"],
-            "labels": live["metadata"]["labels"],
-            "annotations": without_last_applied(&live["metadata"]["annotations"]),
-        },
-        "spec": live["spec"],
-    });
-    let mut wanted = wanted.clone();
-    // A list states kind and version once, and not in its items.
-    for key in ["apiVersion", "kind"] {
-        if bare[key].is_null() {
-            wanted.as_object_mut().map(|fields| fields.remove(key));
-        }
+/// Returns the parts of a resource that an import of Hiera replaces: those that it sets now, or set the last time.
+fn replaced(live: &Live, wanted: &Value) -> Value {
+    let mut replaced = wanted.clone();
+    for (above, field) in [("metadata", "labels"), ("spec", "values")]
+        .into_iter()
+        .filter(|(above, field)| wanted[above][field].is_object())
+    {
+        let last = &live.of_hiera[format!("f:{above}")][format!("f:{field}")];
+        let is_ours = |(key, _): &(&String, &Value)| {
+            wanted[above][field].get(key).is_some() || last.get(format!("f:{key}")).is_some()
+        };
+        let entries = live.resource[above][field].as_object().into_iter().flatten();
+        replaced[above][field] =
+            entries.filter(is_ours).map(|(key, value)| (key.clone(), value.clone())).collect();
     }
-    three_way::patch(&bare, &wanted)
+    for (field, value) in
+        replaced["spec"].as_object_mut().into_iter().flatten().filter(|(field, _)| *field != "values")
+    {
+        value.clone_from(&live.resource["spec"][field]);
+    }
+    replaced
 }
 
-fn without_last_applied(annotations: &Value) -> Value {
-    let mut annotations = annotations.clone();
-    if let Some(fields) = annotations.as_object_mut() {
-        fields.remove(three_way::LAST_APPLIED);
+/// Adds a patch to the changes that the node judges together.
+pub(super) fn plan_patch(planned: &mut Planned, resource: Resource, live: &Live, patch: &Value) {
+    let mut would_be = live.resource.clone();
+    merge_patch(&mut would_be, patch);
+    would_be["kind"] = json!(resource.kind);
+    would_be["metadata"]
+        .as_object_mut()
+        .into_iter()
+        .for_each(|metadata| metadata.retain(|_, value| !value.is_null()));
+    planned.change(resource, &live.resource, would_be);
+}
+
+/// Returns the words of the node, if it refused a request and may take others.
+pub(super) fn refusal(failure: &Failure) -> Option<&str> {
+    match failure {
+        Failure::Client(ClientError::Refused(refusal)) if refusal.code != 401 => Some(&refusal.message),
+        _ => None,
     }
-    annotations
+}
+
+pub(super) fn identity(wanted: &Value) -> Result<(Resource, String), Failure> {
+    let (resource, _, name) = of_manifest(wanted)
+        .map_err(|why| Failure::Refused(format!("an imported resource is incomplete: {why}")))?;
+    Ok((resource, name))
 }

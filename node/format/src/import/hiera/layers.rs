@@ -1,0 +1,386 @@
+//! The data files of a hierarchy, and the nodes that read each.
+//!
+//! A layer is a file at one level, with the values that the level's variables need for it. The nodes of the table
+//! decide these values. A file that no node reads gets them from its name, for sites that come later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value};
+
+use super::levels::{Level, Levels};
+use super::merge::Rule;
+use super::nodes::{Nodes, Source};
+use super::template::Bindings;
+use crate::import::table::normal;
+use crate::import::{IMPORT_BYTES_MAX, Import, ImportError, read_all, some_of, unreadable};
+use crate::yaml::{self, Dialect, ParsedDocument, Sink, UNKEPT};
+
+/// Most files in a directory of data.
+const FILES_MAX: usize = 200_000;
+const DIRECTORIES_DEEP_MAX: usize = 32;
+const OPTIONS_KEY: &str = "lookup_options";
+
+/// All layers of a hierarchy.
+pub(super) struct Layers {
+    pub(super) levels: Levels,
+    pub(super) files: Vec<File>,
+    pub(super) all: Vec<Layer>,
+    /// For each level, the variables that the table tells.
+    told: Vec<Vec<String>>,
+    /// For each level, its layers by the values of these variables.
+    by_values: Vec<BTreeMap<Bindings, Vec<usize>>>,
+}
+
+/// One data file.
+pub(super) struct File {
+    /// Its path below its directory of data.
+    pub(super) name: String,
+    pub(super) keys: Map<String, Value>,
+    /// Its `lookup_options`, in their order.
+    pub(super) rules: Vec<Rule>,
+    /// Whether it could not be read. Puppet gives its nodes nothing then, so they keep what they have.
+    pub(super) is_broken: bool,
+}
+
+pub(super) struct Layer {
+    pub(super) file: usize,
+    pub(super) level: usize,
+    /// Its place among the files of one glob.
+    pub(super) rank: usize,
+    /// The values of variables that the table tells.
+    pub(super) told: Bindings,
+    /// The values of the other variables.
+    pub(super) claims: Bindings,
+    /// Whether the name of a node chooses it.
+    pub(super) is_of_node: bool,
+}
+
+/// A file that a level reads with some values.
+struct Match {
+    level: usize,
+    name: String,
+    told: Bindings,
+    claims: Bindings,
+}
+
+impl Layers {
+    pub(super) fn read(import: &mut Import<'_>, levels: Levels, nodes: &Nodes) -> Result<Self, ImportError> {
+        let told = |level: &Level| {
+            level
+                .template
+                .variables()
+                .filter(|name| nodes.source(name) != Source::Claim)
+                .map(str::to_owned)
+                .collect()
+        };
+        let told: Vec<Vec<String>> = levels.all.iter().map(told).collect();
+        let by_values = vec![BTreeMap::new(); told.len()];
+        let mut layers = Self { levels, files: vec![], all: vec![], told, by_values };
+        let names = directories(import, &layers.levels)?;
+        let mut matches = layers.of_nodes(import, &names, nodes);
+        matches.extend(layers.of_other_files(import, &names, nodes, &matches));
+        // Ruby sorts the files of a glob by directory.
+        matches.sort_by(|a, b| a.level.cmp(&b.level).then_with(|| a.name.split('/').cmp(b.name.split('/'))));
+        let mut read: BTreeMap<PathBuf, usize> = BTreeMap::new();
+        let mut ranks: BTreeMap<(usize, Bindings, Bindings), usize> = BTreeMap::new();
+        let mut bytes = 0;
+        for Match { level, name, told, claims } in matches {
+            let Level { directory, is_json, .. } = &layers.levels.all[level];
+            let path = directory.join(&name);
+            if !read.contains_key(&path) {
+                let file = File::read(import, &path, name, *is_json, &mut bytes)?;
+                read.insert(path.clone(), layers.files.len());
+                layers.files.push(file);
+            }
+            let file = read[&path];
+            let rank =
+                ranks.entry((level, told.clone(), claims.clone())).and_modify(|rank| *rank += 1).or_default();
+            layers.by_values[level].entry(told.clone()).or_default().push(layers.all.len());
+            layers.all.push(Layer {
+                file,
+                level,
+                rank: *rank,
+                told,
+                claims,
+                is_of_node: layers.is_of_node(level, nodes),
+            });
+        }
+        layers.note_misspellings(import, nodes);
+        Ok(layers)
+    }
+
+    /// Notes values that miss a file only by their spelling, as `North` misses `north.yaml` in Puppet too.
+    fn note_misspellings(&self, import: &mut Import<'_>, nodes: &Nodes) {
+        let mut of_files: BTreeMap<&String, BTreeMap<String, BTreeSet<&str>>> = BTreeMap::new();
+        for (variable, value) in self.all.iter().flat_map(|layer| &layer.told) {
+            of_files.entry(variable).or_default().entry(normal(value)).or_default().insert(value);
+        }
+        for (variable, of_files) in of_files {
+            for value in
+                nodes.all.iter().filter_map(|node| nodes.value(node, variable)).collect::<BTreeSet<_>>()
+            {
+                if let Some(known) = of_files.get(&normal(value)).filter(|known| !known.contains(value)) {
+                    import.note(format!(
+                        "nodes with the {variable} {value:?} do not read the files of {}",
+                        some_of(known, 3)
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Returns the layers that a node may read, highest first. Claims decide about some of them.
+    pub(super) fn of<'v>(&self, value: &dyn Fn(&str) -> Option<&'v str>) -> Vec<usize> {
+        let of_level = |level: usize| self.by_values[level].get(&self.values(level, value)?);
+        (0..self.told.len()).filter_map(of_level).flatten().copied().collect()
+    }
+
+    fn values<'v>(&self, level: usize, value: &dyn Fn(&str) -> Option<&'v str>) -> Option<Bindings> {
+        self.told[level].iter().map(|name| Some((name.clone(), value(name)?.to_owned()))).collect()
+    }
+
+    fn is_of_node(&self, level: usize, nodes: &Nodes) -> bool {
+        self.told[level].iter().any(|name| nodes.source(name) == Source::Name)
+    }
+
+    /// Returns the files that the nodes of the table read.
+    fn of_nodes(&self, import: &mut Import<'_>, names: &Names, nodes: &Nodes) -> Vec<Match> {
+        let mut matches = vec![];
+        for (level, Level { directory, template, .. }) in self.levels.all.iter().enumerate() {
+            if let Some(list) = template.list.as_ref().filter(|list| nodes.source(list) == Source::Claim) {
+                import.refuse(
+                    1,
+                    format!("mapped_paths of {list}"),
+                    "the table of nodes has no such column, so its files are left out",
+                );
+                continue;
+            }
+            let mut all: BTreeSet<Bindings> = nodes
+                .all
+                .iter()
+                .filter_map(|node| self.values(level, &|name| nodes.value(node, name)))
+                .collect();
+            all.extend(self.told[level].is_empty().then(Bindings::new));
+            for told in all.into_iter().filter(|told| {
+                template
+                    .list
+                    .as_ref()
+                    .is_none_or(|list| told.get(list).is_some_and(|value| !value.is_empty()))
+            }) {
+                let template = template.with(&told);
+                let start = template.start();
+                for name in
+                    names[directory].range(start.to_owned()..).take_while(|name| name.starts_with(start))
+                {
+                    matches.extend(template.bindings(name).into_iter().map(|claims| Match {
+                        level,
+                        name: name.clone(),
+                        told: told.clone(),
+                        claims,
+                    }));
+                }
+            }
+        }
+        // `common.yaml` and the file of a node are not the files of a fact with that value.
+        let is_certain = |found: &&Match| {
+            found.claims.is_empty() && (found.told.is_empty() || self.is_of_node(found.level, nodes))
+        };
+        let certain: BTreeSet<PathBuf> =
+            matches.iter().filter(is_certain).map(|found| self.path(found)).collect();
+        matches.retain(|found| found.claims.is_empty() || !certain.contains(&self.path(found)));
+        matches
+    }
+
+    /// Returns the other files that a level could read, and reports the rest.
+    fn of_other_files(
+        &self,
+        import: &mut Import<'_>,
+        names: &Names,
+        nodes: &Nodes,
+        known: &[Match],
+    ) -> Vec<Match> {
+        let known: BTreeSet<PathBuf> = known.iter().map(|found| self.path(found)).collect();
+        let (mut matches, mut unread) = (vec![], vec![]);
+        for (directory, name) in
+            names.iter().flat_map(|(directory, names)| names.iter().map(move |name| (directory, name)))
+        {
+            if known.contains(&directory.join(name)) {
+                continue;
+            }
+            let levels =
+                self.levels.all.iter().enumerate().filter(|(_, level)| level.directory == *directory);
+            let found = levels.flat_map(|(level, Level { template, .. })| {
+                template.bindings(name).into_iter().map(move |all| (level, all))
+            });
+            let (of_nodes, of_many): (Vec<_>, Vec<_>) =
+                found.partition(|(level, _)| self.is_of_node(*level, nodes));
+            match (of_many.is_empty(), of_nodes.first()) {
+                (true, Some((_, all))) => {
+                    import.refuse(1, name, format!("the table has no node {:?}", some_of(all.values(), 3)))
+                }
+                (true, None) => unread.push(name),
+                (false, _) => {}
+            }
+            for (level, all) in of_many {
+                let (claims, told) =
+                    all.into_iter().partition(|(name, _)| nodes.source(name) == Source::Claim);
+                let is_mapped = self.levels.all[level]
+                    .template
+                    .list
+                    .as_ref()
+                    .is_some_and(|list| nodes.source(list) == Source::Claim);
+                matches.extend((!is_mapped).then(|| Match { level, name: name.clone(), told, claims }));
+            }
+        }
+        if !unread.is_empty() {
+            import.note(format!("no level of the hierarchy reads these files: {}", some_of(unread, 20)));
+        }
+        matches
+    }
+
+    fn path(&self, found: &Match) -> PathBuf {
+        self.levels.all[found.level].directory.join(&found.name)
+    }
+}
+
+impl File {
+    /// Reads a file, and reports what is wrong with it.
+    fn read(
+        import: &mut Import<'_>,
+        path: &Path,
+        name: String,
+        is_json: bool,
+        total: &mut u64,
+    ) -> Result<Self, ImportError> {
+        let shown = path.display().to_string();
+        let bytes = read_all(&shown, std::fs::File::open(path).map_err(|error| unreadable(&shown, error))?)?;
+        *total += bytes.len() as u64;
+        if *total > IMPORT_BYTES_MAX {
+            return Err(ImportError::TooLarge { path: format!("the data of {}", import.name) });
+        }
+        if bytes.is_empty() {
+            import.note(format!("{name} is an empty file"));
+        }
+        let mut data = Data::default();
+        let as_named =
+            if is_json && !name.ends_with(".json") { format!("{name} as .json") } else { name.clone() };
+        let read = import
+            .decode(&name, bytes)
+            .and_then(|text| Ok(yaml::read(&as_named, &text, Dialect::Ruby, &mut data)?));
+        let mut keys = match (read, data.first) {
+            (Ok(()), Some(Value::Object(keys))) => keys,
+            (Ok(()), None) => Map::new(),
+            (Ok(()), Some(_)) => {
+                import.refuse(
+                    1,
+                    &name,
+                    "it is no mapping of keys to values, so it counts as empty, as in Puppet",
+                );
+                Map::new()
+            }
+            (Err(error), _) => {
+                import.refuse(1, &name, format!("the nodes that read it are left as they are: {error}"));
+                import.is_partial = true;
+                return Ok(Self { name, keys: Map::new(), rules: vec![], is_broken: true });
+            }
+        };
+        keys.retain(|key, _| {
+            key.strip_prefix(UNKEPT)
+                .inspect(|what| import.refuse(1, &name, format!("it has {what}")))
+                .is_none()
+        });
+        let mut options = match keys.remove(OPTIONS_KEY) {
+            Some(Value::Object(options)) => Vec::from_iter(options),
+            None | Some(Value::Null) => vec![],
+            Some(_) => {
+                import.refuse(1, &name, "its lookup_options are no mapping, which Puppet refuses");
+                vec![]
+            }
+        };
+        options.sort_by_key(|(key, _)| data.order.get(key).copied().unwrap_or(usize::MAX));
+        let rule = |(key, options): (String, Value)| {
+            Rule::read(&key, &options)
+                .map_err(|why| import.refuse(1, format!("{name}: lookup_options {key}"), why))
+                .ok()
+        };
+        let rules = options.into_iter().filter_map(rule).collect();
+        Ok(Self { name, keys, rules, is_broken: false })
+    }
+}
+
+/// The first document of a file, and the order of its `lookup_options`. Of several patterns the first one counts.
+#[derive(Default)]
+struct Data {
+    first: Option<Value>,
+    order: BTreeMap<String, usize>,
+}
+
+impl Sink for Data {
+    fn depth(&self) -> usize {
+        2
+    }
+
+    fn part(&mut self, keys: &[&str], value: Value) -> Option<Value> {
+        if let [OPTIONS_KEY, key] = keys {
+            let place = self.order.len();
+            self.order.entry((*key).to_owned()).or_insert(place);
+        }
+        Some(value)
+    }
+
+    fn document(&mut self, document: ParsedDocument) {
+        self.first.get_or_insert(document.value);
+    }
+}
+
+/// The names of the files below each directory of data.
+type Names = BTreeMap<PathBuf, BTreeSet<String>>;
+
+fn directories(import: &mut Import<'_>, levels: &Levels) -> Result<Names, ImportError> {
+    let all: BTreeSet<&PathBuf> = levels.all.iter().map(|level| &level.directory).collect();
+    let has_any = all.iter().any(|directory| directory.join(".").is_dir());
+    let mut names = Names::new();
+    for directory in all {
+        let is_absent = has_any && !directory.join(".").exists();
+        if is_absent {
+            import.note(format!("there is no directory {}, so its levels are empty", directory.display()));
+        }
+        names.insert(
+            directory.clone(),
+            if is_absent { BTreeSet::new() } else { files(&directory.join("."))? },
+        );
+    }
+    Ok(names)
+}
+
+/// Returns the names of all files below a directory. As Puppet does, it follows links.
+fn files(directory: &Path) -> Result<BTreeSet<String>, ImportError> {
+    let (mut open, mut files, mut entries) = (vec![String::new()], BTreeSet::new(), 0);
+    while let Some(start) = open.pop() {
+        let at = directory.join(&start);
+        let failed = |error| unreadable(&at.components().as_path().display().to_string(), error);
+        let real = at.canonicalize().map_err(failed)?;
+        for entry in std::fs::read_dir(&at).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            let (path, name) = (entry.path(), format!("{start}{}", entry.file_name().to_string_lossy()));
+            let leads_up = || path.canonicalize().is_ok_and(|target| real.starts_with(target));
+            if path.is_file() {
+                files.insert(name);
+            } else if path.is_dir()
+                && entry.file_name() != ".git"
+                && start.matches('/').count() < DIRECTORIES_DEEP_MAX
+                && !leads_up()
+            {
+                open.push(name + "/");
+            }
+            entries += 1;
+            if entries > FILES_MAX {
+                let (path, why) =
+                    (directory.display().to_string(), format!("it has more than {FILES_MAX} files"));
+                return Err(ImportError::NotThat { path, what: "directory of Hiera data", why });
+            }
+        }
+    }
+    Ok(files)
+}

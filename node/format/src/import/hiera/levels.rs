@@ -1,0 +1,146 @@
+//! Reads `hiera.yaml` of version 5, and reports the levels that the import cannot read.
+
+use std::path::{Component, Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::template::Template;
+use crate::import::{HieraOptions, Import, ImportError};
+use crate::yaml::{Dialect, parse_as};
+
+pub(super) const HIERARCHY: &str = "Hiera configuration";
+/// Most paths of a hierarchy. Each needs a priority of its own.
+pub(super) const LEVELS_MAX: usize = 1_000;
+const BACKEND_KEYS: [&str; 4] = ["data_hash", "lookup_key", "data_dig", "hiera3_backend"];
+const OTHER_KEYS: [&str; 10] =
+    ["name", "datadir", "options", "path", "paths", "glob", "globs", "mapped_paths", "uri", "uris"];
+
+/// One path of the hierarchy.
+pub(super) struct Level {
+    /// The place of its entry in the hierarchy. Puppet merges the files of an entry first, and then the entries.
+    pub(super) entry: usize,
+    /// The number of paths in its entry; `None` for globs, where the files count.
+    pub(super) paths: Option<usize>,
+    pub(super) directory: PathBuf,
+    /// The names of its files below the directory.
+    pub(super) template: Template,
+    pub(super) is_json: bool,
+}
+
+/// The paths of a hierarchy, highest first.
+pub(super) struct Levels {
+    pub(super) all: Vec<Level>,
+    /// The number of entries, with those that are not read.
+    pub(super) entries: usize,
+}
+
+pub(super) fn read(import: &mut Import<'_>, text: &str) -> Result<Levels, ImportError> {
+    let hiera = parse_as(import.name, text.as_bytes(), Dialect::Ruby)?
+        .into_iter()
+        .next()
+        .map(|document| document.value);
+    let hiera =
+        hiera.filter(Value::is_object).ok_or_else(|| import.not_that(HIERARCHY, "it is no mapping"))?;
+    let usual = json!([{"name": "Common", "path": "common.yaml"}]);
+    let entries = hiera.get("hierarchy").unwrap_or(&usual).as_array();
+    let Some(entries) = entries.filter(|entries| entries.iter().all(Value::is_object)) else {
+        return Err(import.not_that(
+            HIERARCHY,
+            "its hierarchy is no list of levels with names and paths, as in version 5",
+        ));
+    };
+    let (mut all, mut unread) = (vec![], vec![]);
+    for (at, entry) in entries.iter().enumerate() {
+        match of_entry(import, at, entry, &hiera["defaults"]) {
+            Ok(levels) => all.extend(levels),
+            Err(why) => unread.push((format!("level {}", entry.get("name").unwrap_or(&json!(at + 1))), why)),
+        }
+    }
+    if all.is_empty() {
+        let why = unread.iter().map(|(level, why)| format!("; {level}: {why}")).collect::<String>();
+        return Err(import.not_that(HIERARCHY, format!("no level of its hierarchy can be read{why}")));
+    }
+    if all.len() > LEVELS_MAX {
+        return Err(import.not_that(HIERARCHY, "it has more than 1,000 levels"));
+    }
+    for (level, why) in unread {
+        import.refuse(1, level, format!("{why}, so its keys are left out, and lower levels decide them"));
+    }
+    Ok(Levels { all, entries: entries.len() })
+}
+
+fn of_entry(import: &Import<'_>, at: usize, entry: &Value, defaults: &Value) -> Result<Vec<Level>, String> {
+    let mut keys = [entry, defaults].into_iter().filter_map(Value::as_object).flat_map(|map| map.keys());
+    if let Some(key) = keys.find(|key| !BACKEND_KEYS.iter().chain(&OTHER_KEYS).any(|known| known == key)) {
+        return Err(format!("Hiera knows no key {key:?}"));
+    }
+    let backend = |of: &Value| BACKEND_KEYS.iter().find_map(|key| of[key].as_str().map(str::to_owned));
+    let is_json = match backend(entry).or_else(|| backend(defaults)).as_deref() {
+        None | Some("yaml_data" | "eyaml_lookup_key") => false,
+        Some("json_data") => true,
+        Some(other) => return Err(format!("only Puppet can run its backend {other}")),
+    };
+    let datadir = entry["datadir"].as_str().or(defaults["datadir"].as_str()).unwrap_or("data");
+    let (directory, within) = directory(import, datadir)?;
+    let texts = |one: &str, several: &str| -> Vec<&str> {
+        entry[several]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .chain([&entry[one]])
+            .filter_map(Value::as_str)
+            .collect()
+    };
+    let (paths, globs) = (texts("path", "paths"), texts("glob", "globs"));
+    let mut templates = vec![];
+    for path in &paths {
+        templates.push(Template::path(&below(&within, path)?)?);
+    }
+    for glob in &globs {
+        templates.extend(Template::globs(&below(&within, glob)?)?);
+    }
+    if let [list, each, path] = texts("", "mapped_paths")[..] {
+        templates.push(Template::path(&below(&within, path)?)?.mapped(each, list));
+    }
+    if templates.is_empty() {
+        return Err("it has no path, glob or mapped_paths".to_owned());
+    }
+    let paths = globs.is_empty().then_some(templates.len());
+    Ok(templates
+        .into_iter()
+        .map(|template| Level { entry: at, paths, directory: directory.clone(), template, is_json })
+        .collect())
+}
+
+/// Returns the directory of a level, and the start of its paths if `datadir` has variables.
+///
+/// The import reads no absolute directory by itself. It may hold secrets, and every node would get them.
+fn directory(import: &Import<'_>, datadir: &str) -> Result<(PathBuf, String), String> {
+    let beside = Path::new(import.name).parent().unwrap_or(Path::new(""));
+    let data = &import.options.hiera.data;
+    let (fixed, within) = match datadir.find("%{") {
+        None => (datadir, ""),
+        Some(at) => datadir.split_at(datadir[..at].rfind('/').map_or(0, |slash| slash + 1)),
+    };
+    let own = beside
+        .join(Path::new(fixed).components().filter(|part| *part != Component::CurDir).collect::<PathBuf>());
+    let is_data = Path::new(datadir).file_name() == Path::new(data).file_name();
+    if Path::new(datadir).is_relative()
+        && *data == HieraOptions::default().data
+        && !(is_data && fixed.is_empty())
+        && (!is_data || own.is_dir())
+    {
+        Ok((own, if within.is_empty() { String::new() } else { format!("{within}/") }))
+    } else if is_data {
+        Ok((beside.join(data), String::new()))
+    } else {
+        Err(format!("its directory {datadir} is not the one that --data names"))
+    }
+}
+
+fn below(within: &str, path: &str) -> Result<String, String> {
+    if path.starts_with('/') || path.split('/').any(|part| part == "..") {
+        return Err(format!("its path {path} leaves its directory"));
+    }
+    Ok(format!("{within}{}", path.trim_start_matches("./")))
+}

@@ -1,0 +1,276 @@
+//! Looks a key up for one node, as `puppet lookup` does with this hierarchy alone.
+//!
+//! The table of nodes may lack a variable. If it chooses between files, the lookup stops and asks for its value. If a
+//! text mentions it, it is empty as in Puppet, and the lookup notes a doubt.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+
+use super::layers::{Layer, Layers};
+use super::merge::{Rule, Strategy};
+use super::template::variable;
+use crate::yaml::UNKEPT;
+
+/// Most lookups within each other.
+const DEPTH_MAX: usize = 32;
+/// Most bytes that the interpolations of one key may produce. A few lines of them could fill the memory.
+const WORK_BYTES_MAX: usize = 8 << 20;
+
+/// The claims that are decided. `None` is a value for which there is no file.
+pub(super) type Claims<'l> = BTreeMap<&'l str, Option<&'l str>>;
+
+/// Why a lookup has no result.
+pub(super) enum Stop<'l> {
+    /// The result depends on this claim.
+    Claim(&'l str),
+    /// The import cannot give the value, for this reason.
+    Refused(String),
+}
+
+impl From<String> for Stop<'_> {
+    fn from(why: String) -> Self {
+        Self::Refused(why)
+    }
+}
+
+/// One lookup, with those that its interpolations cause.
+pub(super) struct Lookup<'l, 'a> {
+    layers: &'l Layers,
+    /// The layers that the node may read, highest first.
+    read: &'a [usize],
+    variable: &'a dyn Fn(&str) -> Option<&'a str>,
+    claims: &'a Claims<'l>,
+    /// Why the real node may get another value.
+    pub(super) doubts: BTreeSet<String>,
+    /// The keys whose lookup is under way.
+    open: Vec<String>,
+    work_bytes: usize,
+}
+
+impl<'l: 'a, 'a> Lookup<'l, 'a> {
+    pub(super) fn new(
+        layers: &'l Layers,
+        read: &'a [usize],
+        variable: &'a dyn Fn(&str) -> Option<&'a str>,
+        claims: &'a Claims<'l>,
+    ) -> Self {
+        Self { layers, read, variable, claims, doubts: BTreeSet::new(), open: vec![], work_bytes: 0 }
+    }
+
+    /// Returns the value of a key; `None` if no layer of the node has it.
+    pub(super) fn key(&mut self, key: &str) -> Result<Option<Value>, Stop<'l>> {
+        if self.open.iter().any(|open| open == key) || self.open.len() >= DEPTH_MAX {
+            return Err(format!("its lookups run in a circle, or {DEPTH_MAX} deep").into());
+        }
+        self.open.push(key.to_owned());
+        let found = self.strategy(key).and_then(|strategy| self.merged(key, strategy));
+        self.open.pop();
+        found
+    }
+
+    /// Returns whether the node reads a layer.
+    pub(super) fn reads(&self, layer: &'l Layer) -> Result<bool, Stop<'l>> {
+        let decided = |name: &str| self.claims.get(name).copied();
+        if layer.claims.iter().any(|(name, value)| decided(name).is_some_and(|own| own != Some(value))) {
+            return Ok(false);
+        }
+        layer
+            .claims
+            .keys()
+            .find(|name| decided(name).is_none())
+            .map_or(Ok(true), |name| Err(Stop::Claim(name)))
+    }
+
+    /// Returns the strategy of a key. An entry for the key goes before the first pattern that matches it.
+    ///
+    /// Patterns of lower layers come first. Of equal entries the highest counts.
+    pub(super) fn strategy(&self, key: &str) -> Result<&'l Strategy, Stop<'l>> {
+        let mut covering: Vec<&'l Rule> = vec![];
+        for layer in self.read.iter().rev().map(|at| &self.layers.all[*at]) {
+            let mut rules =
+                self.layers.files[layer.file].rules.iter().filter(|rule| rule.covers(key)).peekable();
+            if rules.peek().is_some() && self.reads(layer)? {
+                covering.extend(rules);
+            }
+        }
+        let first = covering.iter().find(|rule| rule.pattern.is_none()).or(covering.first());
+        match first.and_then(|first| covering.iter().rfind(|rule| rule.key == first.key)) {
+            Some(rule) => Ok(rule.strategy.as_ref().map_err(Clone::clone)?),
+            None => Ok(&Strategy::First),
+        }
+    }
+
+    fn merged(&mut self, key: &str, strategy: &Strategy) -> Result<Option<Value>, Stop<'l>> {
+        let (layers, read) = (self.layers, self.read);
+        let level = |at: &usize| &layers.levels.all[layers.all[*at].level];
+        let mut of_entries = vec![];
+        for entry in read.chunk_by(|a, b| level(a).entry == level(b).entry) {
+            let mut found = vec![];
+            for layer in entry.iter().map(|at| &layers.all[*at]) {
+                let Some(value) = layers.files[layer.file].keys.get(key) else { continue };
+                if self.reads(layer)? {
+                    found.push(self.interpolate(value)?);
+                    if matches!(strategy, Strategy::First) {
+                        return Ok(found.pop());
+                    }
+                }
+            }
+            let places = match level(&entry[0]).paths {
+                Some(paths) => paths,
+                None if found.is_empty() || !matches!(strategy, Strategy::Unique) => entry.len(),
+                None => entry.iter().try_fold(0, |count, at| {
+                    self.reads(&layers.all[*at]).map(|reads| count + usize::from(reads))
+                })?,
+            };
+            of_entries.extend(strategy.of(found, places)?);
+        }
+        // Puppet looks in three hierarchies: the global one, the environment's and a module's.
+        let of_hierarchy = strategy.of(of_entries, layers.levels.entries)?;
+        Ok(strategy.of(Vec::from_iter(of_hierarchy), 3)?)
+    }
+
+    /// Replaces each `%{…}` in the texts and keys of a value.
+    pub(super) fn interpolate(&mut self, value: &Value) -> Result<Value, Stop<'l>> {
+        Ok(match value {
+            Value::String(text) => self.text(text)?,
+            Value::Array(items) => {
+                items.iter().map(|item| self.interpolate(item)).collect::<Result<_, _>>()?
+            }
+            Value::Object(map) => {
+                let mut result = Map::new();
+                for (key, value) in map {
+                    let key = printed(&self.text(key)?)?;
+                    if result.insert(key.clone(), self.interpolate(value)?).is_some() {
+                        return Err(format!("two of its keys become {key:?}").into());
+                    }
+                }
+                Value::Object(result)
+            }
+            other => other.clone(),
+        })
+    }
+
+    fn text(&mut self, text: &str) -> Result<Value, Stop<'l>> {
+        let (mut result, mut rest) = (String::new(), text);
+        while let Some((before, (expression, after))) =
+            rest.split_once("%{").and_then(|(before, tail)| Some((before, tail.split_once('}')?)))
+        {
+            let (function, argument) = call(expression.trim());
+            let value = match function {
+                "alias" if text.len() != expression.len() + "%{}".len() => {
+                    return Err("Puppet refuses an alias within a longer text".to_owned().into());
+                }
+                "alias" | "lookup" | "hiera" => self.dotted(argument)?,
+                "literal" => Value::from(argument),
+                "scope" => self.scope(&variable(argument)),
+                other => return Err(format!("Puppet knows no function {other} in a text").into()),
+            };
+            self.work_bytes += value.to_string().len();
+            if self.work_bytes > WORK_BYTES_MAX || self.open.len() >= DEPTH_MAX {
+                return Err("its interpolations run in a circle, or grow beyond 8 MiB".to_owned().into());
+            }
+            if function == "alias" {
+                return Ok(value);
+            }
+            // Puppet interpolates the result once more.
+            self.open.push(String::new());
+            let value = self.interpolate(&value);
+            self.open.pop();
+            result.extend([before, &printed(&value?)?]);
+            rest = after;
+        }
+        Ok(Value::String(result + rest))
+    }
+
+    fn scope(&mut self, name: &str) -> Value {
+        let known = (self.variable)(name).or_else(|| *self.claims.get(name)?);
+        if known.is_none() && !name.is_empty() {
+            self.doubts.insert(format!("it takes %{{{name}}} as empty; give the table of nodes that column"));
+        }
+        Value::from(known.unwrap_or_default())
+    }
+
+    /// Looks up a key that may go on into its value, as in `servers.0`.
+    fn dotted(&mut self, written: &str) -> Result<Value, Stop<'l>> {
+        let segments = segments(written).ok_or_else(|| format!("Puppet refuses the key {written:?}"))?;
+        let mut found = self.key(segments[0])?;
+        for segment in &segments[1..] {
+            found = match (found, segment.parse::<i64>()) {
+                (None | Some(Value::Null), _) => None,
+                (Some(Value::Object(mut map)), _) => map.remove(*segment),
+                (Some(Value::Array(items)), Ok(at)) => {
+                    usize::try_from(at).ok().and_then(|at| items.into_iter().nth(at))
+                }
+                _ => {
+                    return Err(format!(
+                        "Puppet refuses {written:?}, because {segment:?} is no key of a map"
+                    )
+                    .into());
+                }
+            };
+        }
+        Ok(found.unwrap_or_else(|| {
+            self.doubts
+                .insert(format!("it takes {written} as empty, because no level here has that; a module may"));
+            Value::from("")
+        }))
+    }
+}
+
+/// Splits `lookup('key')` into function and argument. Any other expression names a variable.
+fn call(expression: &str) -> (&str, &str) {
+    let called = expression.strip_suffix(')').and_then(|rest| rest.split_once('(')).and_then(
+        |(function, argument)| {
+            let inner = ['\'', '"'].into_iter().find_map(|quote| {
+                argument.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote))
+            })?;
+            (!inner.is_empty()).then_some((function, inner))
+        },
+    );
+    called.unwrap_or(("scope", expression))
+}
+
+/// Splits a key at the dots outside of quotes.
+fn segments(key: &str) -> Option<Vec<&str>> {
+    let (mut all, mut rest) = (vec![], key);
+    loop {
+        let (segment, after) = match rest.trim_start().chars().next()? {
+            quote @ ('"' | '\'') => rest.trim_start()[1..].split_once(quote)?,
+            _ => rest.split_at(rest.find('.').unwrap_or(rest.len())),
+        };
+        all.push(Some(segment).filter(|segment| !segment.is_empty())?);
+        match after.trim_start() {
+            "" => return Some(all),
+            after => rest = after.strip_prefix('.')?,
+        }
+    }
+}
+
+/// Prints a value within a text, as Ruby does.
+fn printed(value: &Value) -> Result<String, String> {
+    let is_plain = |text: &str| text.chars().all(|c| matches!(c, ' '..='~') && !"#\"\\".contains(c));
+    let element = |item: &Value| match item {
+        Value::Null => Ok("nil".to_owned()),
+        Value::String(text) if is_plain(text) => Ok(item.to_string()),
+        Value::String(_) => printed(&Value::Object(Map::new())),
+        other => printed(other),
+    };
+    match value {
+        Value::Null => Ok(String::new()),
+        Value::String(text) => {
+            text.strip_prefix(UNKEPT).map_or(Ok(text.clone()), |what| Err(format!("it uses {what}")))
+        }
+        Value::Bool(_) => Ok(value.to_string()),
+        Value::Number(number)
+            if number.as_f64().is_some_and(|n| n == 0.0 || (1e-4..1e15).contains(&n.abs()))
+                || !number.is_f64() =>
+        {
+            Ok(number.to_string())
+        }
+        Value::Array(items) => {
+            Ok(format!("[{}]", items.iter().map(element).collect::<Result<Vec<_>, _>>()?.join(", ")))
+        }
+        _ => Err("it puts a value into a text that only Ruby can print; alias() keeps its type".to_owned()),
+    }
+}

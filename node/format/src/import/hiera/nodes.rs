@@ -1,0 +1,188 @@
+//! The table of nodes: their names, and the variables that Puppet would know of them.
+
+use std::collections::BTreeMap;
+
+use driftless_core::name::Kind;
+use driftless_core::schema::names::{check_label_key, check_label_value};
+
+use super::levels::Levels;
+use super::template::variable;
+use crate::import::labels::{latin, marked};
+use crate::import::table::{Table, normal};
+use crate::import::{Import, ImportError, open, read_all};
+
+/// Variables that hold the name of a node, its part before the first dot, and the rest. All are in normal form.
+const WHOLE_NAME: [&str; 5] = ["fqdn", "networkingfqdn", "clientcert", "trustedcertname", "certname"];
+const HOST: [&str; 3] = ["hostname", "networkinghostname", "trustedhostname"];
+const DOMAIN: [&str; 3] = ["domain", "networkingdomain", "trusteddomain"];
+/// Other usual headings for the names of nodes.
+const HEADINGS: [&str; 5] = ["name", "node", "nodename", "host", "hostname"];
+
+/// All nodes that become sites.
+pub(super) struct Nodes {
+    /// The place of each column, by its normal name.
+    columns: BTreeMap<String, usize>,
+    /// The label of each column; `None` for the names.
+    keys: Vec<Option<String>>,
+    name: usize,
+    pub(super) all: Vec<Node>,
+}
+
+pub(super) struct Node {
+    pub(super) site: String,
+    cells: Vec<String>,
+}
+
+/// Where the value of a variable comes from.
+#[derive(PartialEq, Eq)]
+pub(super) enum Source<'n> {
+    /// The name of the node.
+    Name,
+    /// A column, which is this label.
+    Label(&'n str),
+    /// The table lacks it, so a site has to report it.
+    Claim,
+}
+
+impl Nodes {
+    pub(super) fn read(import: &mut Import<'_>, levels: &Levels) -> Result<Self, ImportError> {
+        let options = import.options;
+        let path = options.hiera.nodes.as_deref().ok_or_else(|| ImportError::Option {
+            option: "--nodes",
+            why: "is needed: a CSV of the nodes, the name first, then what the paths of the hierarchy call by name".to_owned(),
+        })?;
+        let text = import.decode(path, read_all(path, open(path)?)?)?;
+        let variables = levels.all.iter().flat_map(|level| level.template.variables());
+        let variables: BTreeMap<String, &str> = variables.map(|name| (normal(name), name)).collect();
+        let table = table(path, &text, &variables)?;
+        let name = name_column(options.id_column.as_deref(), &table, &variables)?;
+        let mut nodes = Self { columns: BTreeMap::new(), keys: vec![], name, all: vec![] };
+        for (at, column) in table.columns.iter().enumerate() {
+            let normal = normal(&variable(column));
+            let spellings = [variables.get(&normal).copied().unwrap_or(column).to_owned(), latin(column)];
+            let is_first = !normal.is_empty() && *nodes.columns.entry(normal).or_insert(at) == at;
+            nodes.keys.push(
+                spellings.into_iter().find(|key| is_first && at != name && check_label_key(key).is_ok()),
+            );
+        }
+        let mut uses: Vec<Vec<String>> =
+            nodes.keys.iter().map(|key| key.iter().map(|key| format!("label {key}")).collect()).collect();
+        uses[name].push("name".to_owned());
+        table.report(import, path, &uses);
+        let mut lines: BTreeMap<String, usize> = BTreeMap::new();
+        for row in table.rows() {
+            let (node, at) = (&row.cells[name], format!("{path}:{}", row.line));
+            let site = name_of(node);
+            match (import.check_name(Kind::Site, &site), *lines.entry(site.clone()).or_insert(row.line)) {
+                _ if node.is_empty() => import.refuse(1, at, "the node has no name"),
+                (Err(why), _) => import.refuse(1, at, why),
+                (Ok(()), line) if line == row.line => nodes.all.push(Node { site, cells: row.cells }),
+                (Ok(()), line) => import.refuse(
+                    1,
+                    at,
+                    format!("the node {node:?} would be {site} a second time; line {line} has that name"),
+                ),
+            }
+        }
+        for (at, key) in nodes.keys.iter().enumerate().filter_map(|(at, key)| Some((at, key.as_ref()?))) {
+            if let Some(cell) =
+                nodes.all.iter().map(|node| &node.cells[at]).find(|cell| check_label_value(cell).is_err())
+            {
+                import.note(format!(
+                    "the label {key} cannot hold values such as {cell:?}, which becomes {}",
+                    label_value(cell)
+                ));
+            }
+        }
+        Ok(nodes)
+    }
+
+    pub(super) fn source(&self, variable: &str) -> Source<'_> {
+        let normal = normal(variable);
+        match self.columns.get(&normal).map(|at| &self.keys[*at]) {
+            Some(Some(key)) => Source::Label(key),
+            Some(None) => Source::Name,
+            None if WHOLE_NAME.iter().chain(&HOST).chain(&DOMAIN).any(|name| *name == normal) => Source::Name,
+            None => Source::Claim,
+        }
+    }
+
+    /// Returns the value of a variable for a node, if the table tells it. An empty cell is a variable that is not set.
+    pub(super) fn value<'n>(&self, node: &'n Node, variable: &str) -> Option<&'n str> {
+        let (normal, name) = (normal(variable), node.cells[self.name].as_str());
+        match self.columns.get(&normal) {
+            Some(at) => Some(&node.cells[*at]),
+            None if WHOLE_NAME.contains(&normal.as_str()) => Some(name),
+            None if HOST.contains(&normal.as_str()) => name.split('.').next(),
+            None if DOMAIN.contains(&normal.as_str()) => name.split_once('.').map(|(_, domain)| domain),
+            None => None,
+        }
+    }
+
+    pub(super) fn labels(&self, node: &Node) -> BTreeMap<String, String> {
+        let cells = self.keys.iter().zip(&node.cells).filter(|(_, cell)| !cell.is_empty());
+        cells.filter_map(|(key, cell)| Some((key.clone()?, label_value(cell)))).collect()
+    }
+}
+
+fn table<'t>(
+    path: &str,
+    text: &'t str,
+    variables: &BTreeMap<String, &str>,
+) -> Result<Table<'t>, ImportError> {
+    let wrong = |why: &str| ImportError::NotThat {
+        path: path.to_owned(),
+        what: "table of nodes",
+        why: why.to_owned(),
+    };
+    let is_known = |column: &String| {
+        let normal = normal(&variable(column));
+        variables.contains_key(&normal) || is_name(&normal)
+    };
+    if let Some(table) = Table::find(text, |columns| columns.iter().any(is_known)) {
+        return Ok(table);
+    }
+    let table = Table::guess(text).ok_or_else(|| wrong("it is empty"))?;
+    if table.columns[0].contains(|c: char| c == '.' || c.is_ascii_digit()) {
+        return Err(wrong("its first row looks like a node; write a header above it, as in name,role"));
+    }
+    Ok(table)
+}
+
+fn is_name(normal: &str) -> bool {
+    WHOLE_NAME.contains(&normal) || HEADINGS.contains(&normal)
+}
+
+/// Returns the column with the names. It is the first, unless that is a variable or has gaps, and another says "name".
+fn name_column(
+    told: Option<&str>,
+    table: &Table<'_>,
+    variables: &BTreeMap<String, &str>,
+) -> Result<usize, ImportError> {
+    if let Some(name) = told {
+        let why = format!("names {name:?}, the table has {}", table.listed());
+        return table.column(name).ok_or(ImportError::Option { option: "--id-column", why });
+    }
+    let headings: Vec<String> = table.columns.iter().map(|column| normal(&variable(column))).collect();
+    let first = headings.iter().position(|heading| !heading.is_empty()).unwrap_or(0);
+    let mut seen = std::collections::BTreeSet::new();
+    let has_names =
+        table.rows().all(|mut row| !row.cells[first].is_empty() && seen.insert(row.cells.swap_remove(first)));
+    let is_doubtful = variables.contains_key(&headings[first]) || !has_names;
+    let named = headings
+        .iter()
+        .position(|heading| is_name(heading) && (is_doubtful || WHOLE_NAME.contains(&heading.as_str())));
+    Ok(named.filter(|_| !is_name(&headings[first])).unwrap_or(first))
+}
+
+/// Converts text to a name. Every character that a name cannot contain becomes a dash.
+pub(super) fn name_of(text: &str) -> String {
+    let text = deunicode::deunicode(text);
+    let name = text.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' });
+    name.collect::<String>().trim_matches('-').to_owned()
+}
+
+/// Returns a value as a label. Puppet tells all spellings apart, so each gets a label of its own.
+pub(super) fn label_value(text: &str) -> String {
+    if check_label_value(text).is_ok() { text.to_owned() } else { marked(text) }
+}

@@ -1,0 +1,392 @@
+//! Hands over a Profile for each layer of many nodes, and for each node its Site and what corrects the profiles.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::name::Kind;
+use driftless_core::schema::values::{DELETE, REPLACE};
+use serde_json::{Map, Value, json};
+
+use super::layers::{File, Layer, Layers};
+use super::levels::{HIERARCHY, LEVELS_MAX};
+use super::lookup::{Claims, Lookup, Stop};
+use super::merge::Strategy;
+use super::nodes::{Node, Nodes, Source, label_value, name_of};
+use super::values::{Shape, difference, escaped, is_large, laid_over, literal, parts, storable};
+use crate::import::{Import, ImportError, LIKE_LABEL, some_of};
+use crate::yaml::UNKEPT;
+
+/// Distance in priority between two levels, if the hierarchy is short enough.
+const PRIORITY_STEP: usize = 10;
+/// Most combinations of claims that are examined for one key of one node.
+const CASES_MAX: usize = 1_000;
+/// Longest name of a profile before its mark and the number of its part.
+const STEM_BYTES_MAX: usize = 50;
+
+pub(super) fn emit(import: &mut Import<'_>, layers: &Layers, nodes: &Nodes) -> Result<(), ImportError> {
+    let profiles = Profiles::new(layers);
+    profiles.emit(import, nodes)?;
+    let mut sites = Sites { profiles: &profiles, nodes, alike: BTreeMap::new(), inexact: BTreeMap::new() };
+    nodes.all.iter().for_each(|node| sites.emit(import, node));
+    for ((key, why), (first, count)) in sites.inexact {
+        let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
+        import.refuse(1, format!("key {key} at {first}{others}"), why);
+    }
+    Ok(())
+}
+
+/// What the profiles hold.
+struct Profiles<'l> {
+    layers: &'l Layers,
+    /// For each layer its encoded values. The layer of a single node has none.
+    values: Vec<Map<String, Value>>,
+    /// For each layer the keys that a profile may not give exactly.
+    special: Vec<Vec<&'l str>>,
+}
+
+impl<'l> Profiles<'l> {
+    fn new(layers: &'l Layers) -> Self {
+        let entries = || layers.files.iter().flat_map(|file| &file.keys);
+        let large: BTreeSet<&String> =
+            entries().filter(|(key, value)| is_large(key, value)).map(|(key, _)| key).collect();
+        let rules: BTreeMap<_, _> = layers
+            .files
+            .iter()
+            .flat_map(|file| &file.rules)
+            .map(|rule| ((&rule.key, rule.strategy.is_ok()), rule))
+            .collect();
+        let (mut ruled, mut withheld) = (BTreeSet::new(), BTreeSet::new());
+        for key in entries().map(|(key, _)| key).collect::<BTreeSet<_>>() {
+            for rule in rules.values().filter(|rule| rule.covers(key)) {
+                ruled.insert(key);
+                withheld.extend(rule.strategy.is_err().then_some(key));
+            }
+        }
+        let plain: Vec<_> = layers.all.iter().map(|layer| plain_values(layers, layer, &withheld)).collect();
+        let mut shapes: BTreeMap<&str, Shape> = BTreeMap::new();
+        for (key, (value, _)) in plain.iter().flatten() {
+            value.iter().for_each(|value| shapes.entry(key).or_default().add(value));
+        }
+        let mut profiles = Self { layers, values: vec![], special: vec![] };
+        for (layer, plain) in layers.all.iter().zip(&plain) {
+            let encoded = plain.iter().map(|(key, (value, depth))| {
+                // A large map has to merge, because several profiles share it.
+                let depth = if large.contains(key) { usize::MAX } else { *depth };
+                (
+                    (*key).clone(),
+                    value
+                        .as_ref()
+                        .map_or(json!({DELETE: true}), |value| shapes[key.as_str()].encode(value, depth)),
+                )
+            });
+            profiles.values.push(encoded.collect());
+            let is_special = |(key, value): &(&String, &Value)| {
+                let is_kept = plain.get(key).is_some_and(|(kept, _)| kept.as_ref() == Some(value));
+                !is_kept || ruled.contains(key) || large.contains(key) || value.to_string().contains("%{")
+            };
+            profiles.special.push(
+                layers.files[layer.file]
+                    .keys
+                    .iter()
+                    .filter(is_special)
+                    .map(|(key, _)| key.as_str())
+                    .collect(),
+            );
+        }
+        profiles
+    }
+
+    fn emit(&self, import: &mut Import<'_>, nodes: &Nodes) -> Result<(), ImportError> {
+        let of_many = || {
+            self.layers
+                .all
+                .iter()
+                .zip(&self.values)
+                .filter(|(layer, _)| !layer.is_of_node && !self.layers.files[layer.file].is_broken)
+        };
+        // The files of one glob take a place each.
+        let mut places = vec![1; self.layers.levels.all.len()];
+        of_many().for_each(|(layer, _)| places[layer.level] = places[layer.level].max(layer.rank + 1));
+        let total: usize = places.iter().sum();
+        if total > LEVELS_MAX {
+            return Err(import.not_that(
+                HIERARCHY,
+                "its levels and the files of its globs need more than 1,000 priorities",
+            ));
+        }
+        let step = if total * PRIORITY_STEP <= LEVELS_MAX { PRIORITY_STEP } else { 1 };
+        let mut taken = BTreeSet::new();
+        for (layer, values) in of_many() {
+            let file = &self.layers.files[layer.file].name;
+            let priority = (places[layer.level..].iter().sum::<usize>() - layer.rank) * step;
+            let selector = selector(nodes, layer);
+            let stem = format!("hiera-{}", name_of(file.rsplit_once('.').map_or(file, |(stem, _)| stem)));
+            let values = values.iter().map(|(key, value)| (key.clone(), escaped(value.clone()))).collect();
+            for (at, values) in
+                parts(values).into_iter().enumerate().filter(|(at, values)| *at == 0 || !values.is_empty())
+            {
+                let mut name = numbered(&stem, at);
+                if import.check_name(Kind::Profile, &name).is_err() || !taken.insert(name.clone()) {
+                    let start = stem[..stem.len().min(STEM_BYTES_MAX)].trim_end_matches('-');
+                    name = numbered(
+                        &format!("{start}-{}", &digest(&json!([file, layer.level, selector]))[..6]),
+                        at,
+                    );
+                    import.note(format!(
+                        "{file} becomes the profile {name}, because {stem} is taken or too long"
+                    ));
+                }
+                let spec = json!({"priority": priority, "selector": selector, "values": values});
+                import.emit(Kind::Profile, &name, Map::new(), vec![("spec", spec)]);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the values of a layer that hold for all its nodes, each with the depth to which its maps merge.
+fn plain_values<'l>(
+    layers: &'l Layers,
+    layer: &'l Layer,
+    withheld: &BTreeSet<&String>,
+) -> BTreeMap<&'l String, (Option<Value>, usize)> {
+    if layer.is_of_node {
+        return BTreeMap::new();
+    }
+    let variable = |name: &str| layer.told.get(name).map(String::as_str);
+    let read = layers.of(&variable);
+    let names = read.iter().flat_map(|at| layers.all[*at].claims.keys());
+    let claims: Claims<'_> =
+        names.map(|name| (name.as_str(), layer.claims.get(name).map(String::as_str))).collect();
+    let lookup = || Lookup::new(layers, &read, &variable, &claims);
+    let entry = |(key, value): (&'l String, &Value)| {
+        let value = certain(value, &lookup).filter(|_| !withheld.contains(key));
+        let value = value.and_then(|value| storable(value, &mut BTreeSet::new()));
+        let found = match lookup().strategy(key) {
+            Ok(Strategy::Deep(_)) => (value, usize::MAX),
+            Ok(Strategy::Hash) => (value, 1),
+            Ok(unique @ Strategy::Unique) => (unique.of(Vec::from_iter(value), 2).ok().flatten(), 0),
+            _ => (value, 0),
+        };
+        (key, found)
+    };
+    layers.files[layer.file].keys.iter().map(entry).collect()
+}
+
+/// Interpolates a value, and leaves out the entries that need more variables.
+fn certain<'l: 'a, 'a>(value: &Value, new: &dyn Fn() -> Lookup<'l, 'a>) -> Option<Value> {
+    let mut lookup = new();
+    match (lookup.interpolate(value), value) {
+        (Ok(value), _) if lookup.doubts.is_empty() => Some(value),
+        (_, Value::Object(map)) => {
+            let fixed = map.iter().filter(|(key, _)| !key.contains("%{") && !key.starts_with(UNKEPT));
+            Some(fixed.filter_map(|(key, value)| Some((key.clone(), certain(value, new)?))).collect())
+        }
+        _ => None,
+    }
+}
+
+/// A claim with its value, or with the values that it does not have.
+type Term<'l> = (&'l str, Result<&'l str, Vec<&'l str>>);
+/// What to write for a key under each combination of claims. The combinations exclude each other.
+type Cases<'l> = Vec<(Vec<Term<'l>>, Option<Value>)>;
+
+/// The sites so far.
+struct Sites<'l> {
+    profiles: &'l Profiles<'l>,
+    nodes: &'l Nodes,
+    /// The first site with each set of corrections that depend on claims, by its hash.
+    alike: BTreeMap<String, &'l str>,
+    /// By key and reason, the first site and the number of sites that do not get the key exactly.
+    inexact: BTreeMap<(&'l str, String), (&'l str, usize)>,
+}
+
+impl<'l> Sites<'l> {
+    fn emit(&mut self, import: &mut Import<'_>, node: &'l Node) {
+        let (profiles, nodes) = (self.profiles, self.nodes);
+        let read = profiles.layers.of(&|name| nodes.value(node, name));
+        if read.iter().any(|at| profiles.layers.files[profiles.layers.all[*at].file].is_broken) {
+            return;
+        }
+        let keys: BTreeSet<&'l str> = read.iter().flat_map(|at| &profiles.special[*at]).copied().collect();
+        let mut own = Map::new();
+        let mut by_claims: BTreeMap<Vec<Term<'l>>, Map<String, Value>> = BTreeMap::new();
+        for key in keys {
+            let mut search =
+                Search { profiles, nodes, node, read: &read, key, reasons: BTreeSet::new(), cases: 0 };
+            for (terms, value) in
+                search.cases(&Claims::new()).into_iter().filter_map(|(terms, value)| Some((terms, value?)))
+            {
+                let tree = if terms.is_empty() { &mut own } else { by_claims.entry(terms).or_default() };
+                tree.insert(key.to_owned(), value);
+            }
+            search
+                .reasons
+                .into_iter()
+                .for_each(|why| self.inexact.entry((key, why)).or_insert((&node.site, 0)).1 += 1);
+        }
+        let mut labels = nodes.labels(node);
+        labels.extend(import.options.labels.clone());
+        if !by_claims.is_empty() {
+            labels.insert(LIKE_LABEL.to_owned(), self.like(import, &node.site, by_claims).to_owned());
+        }
+        import.emit(
+            Kind::Site,
+            &node.site,
+            Map::from_iter([("labels".to_owned(), json!(labels))]),
+            vec![("spec", json!({}))],
+        );
+        let own_layers = read.iter().map(|at| &profiles.layers.all[*at]).filter(|layer| layer.is_of_node);
+        let files =
+            own_layers.map(|layer| &profiles.layers.files[layer.file]).map(|File { name, .. }| name.as_str());
+        let reason = format!(
+            "imported: {}",
+            some_of(files.chain(["what Hiera merges and interpolates for this node"]), 4)
+        );
+        emit_override(import, &format!("{}.hiera", node.site), &json!({"reason": reason}), own);
+    }
+
+    /// Hands over the corrections that depend on claims, unless an earlier site has the same. Returns the first such site.
+    fn like(
+        &mut self,
+        import: &mut Import<'_>,
+        site: &'l str,
+        by_claims: BTreeMap<Vec<Term<'l>>, Map<String, Value>>,
+    ) -> &'l str {
+        let first = *self.alike.entry(digest(&json!(Vec::from_iter(&by_claims)))).or_insert(site);
+        for (terms, values) in by_claims.into_iter().filter(|_| first == site) {
+            let term = |(key, values): &Term<'_>| match values {
+                Ok(value) => json!({"key": key, "operator": "In", "values": [value]}),
+                Err(others) => json!({"key": key, "operator": "NotIn", "values": others}),
+            };
+            let selector = json!({"matchLabels": {LIKE_LABEL: site}, "claims": terms.iter().map(term).collect::<Vec<_>>()});
+            let reason = format!("imported: what Hiera gives nodes like {site} with these facts");
+            let name = format!("hiera-{}", &digest(&selector)[..12]);
+            emit_override(
+                import,
+                &name,
+                &json!({"priority": 1, "selector": selector, "reason": reason}),
+                values,
+            );
+        }
+        first
+    }
+}
+
+/// The search for the corrections of one key at one node.
+struct Search<'l, 'a> {
+    profiles: &'l Profiles<'l>,
+    nodes: &'l Nodes,
+    node: &'l Node,
+    read: &'a [usize],
+    key: &'l str,
+    /// Why the key is not exact.
+    reasons: BTreeSet<String>,
+    cases: usize,
+}
+
+impl<'l> Search<'l, '_> {
+    /// Tries each value of a claim as soon as the result depends on it.
+    fn cases(&mut self, claims: &Claims<'l>) -> Cases<'l> {
+        self.cases += 1;
+        let claim = match self.correction(claims) {
+            Ok(value) => return vec![(vec![], value)],
+            Err(Stop::Claim(claim)) if self.cases < CASES_MAX => claim,
+            Err(_) => {
+                self.reasons.insert(format!("it depends on more than {CASES_MAX} combinations of facts; give the table of nodes their columns"));
+                return vec![(vec![], Some(json!({DELETE: true})))];
+            }
+        };
+        let layers = self.read.iter().map(|at| &self.profiles.layers.all[*at]);
+        let values: BTreeSet<&'l str> =
+            layers.filter_map(|layer| layer.claims.get(claim)).map(String::as_str).collect();
+        let mut with = |value| self.cases(&claims.clone().into_iter().chain([(claim, value)]).collect());
+        let other = with(None);
+        let different: Vec<(&str, Cases<'l>)> = values
+            .into_iter()
+            .map(|value| (value, with(Some(value))))
+            .filter(|(_, cases)| *cases != other)
+            .collect();
+        if different.is_empty() {
+            return other;
+        }
+        let rest = (Err(different.iter().map(|(value, _)| *value).collect()), other);
+        let branches = different.into_iter().map(|(value, cases)| (Ok(value), cases)).chain([rest]);
+        let under = |(values, cases): (Result<_, _>, Cases<'l>)| {
+            cases
+                .into_iter()
+                .map(move |(terms, value)| ([vec![(claim, values.clone())], terms].concat(), value))
+        };
+        branches.flat_map(under).collect()
+    }
+
+    /// Returns what turns the value of the profiles into that of Puppet.
+    fn correction(&mut self, claims: &Claims<'l>) -> Result<Option<Value>, Stop<'l>> {
+        let (layers, key, nodes, node) = (self.profiles.layers, self.key, self.nodes, self.node);
+        let variable = |name: &str| nodes.value(node, name);
+        let mut lookup = Lookup::new(layers, self.read, &variable, claims);
+        let (mut resolved, mut pinned) = (None, None);
+        for (layer, values) in self.read.iter().rev().map(|at| (&layers.all[*at], &self.profiles.values[*at]))
+        {
+            let Some(written) = layers.files[layer.file].keys.get(key) else { continue };
+            match values.get(key) {
+                _ if !lookup.reads(layer)? => {}
+                Some(encoded) => resolved = laid_over(resolved, encoded),
+                None => pinned = Some(written),
+            }
+        }
+        let exact = match lookup.key(key) {
+            Ok(value) => value.and_then(|value| storable(value, &mut self.reasons)),
+            Err(Stop::Refused(why)) => {
+                self.reasons.insert(format!("it is left out: {why}"));
+                None
+            }
+            Err(claim) => return Err(claim),
+        };
+        let is_whole = pinned.is_some() && matches!(lookup.strategy(key), Ok(Strategy::First));
+        self.reasons.extend(lookup.doubts);
+        Ok(match &exact {
+            Some(map @ Value::Object(_)) if is_whole && !is_large(key, map) => {
+                Some(json!({REPLACE: literal(map)}))
+            }
+            _ => difference(resolved.as_ref(), exact.as_ref(), pinned),
+        })
+    }
+}
+
+fn emit_override(import: &mut Import<'_>, name: &str, spec: &Value, values: Map<String, Value>) {
+    for (at, values) in parts(values).into_iter().enumerate().filter(|(_, values)| !values.is_empty()) {
+        let mut spec = spec.clone();
+        (spec["values"], spec["permanent"]) = (Value::Object(values), Value::Bool(true));
+        import.emit(Kind::Override, &numbered(name, at), Map::new(), vec![("spec", spec)]);
+    }
+}
+
+fn selector(nodes: &Nodes, layer: &Layer) -> Value {
+    let mut selector = json!({});
+    let mut absent = vec![];
+    for (variable, value) in &layer.told {
+        match nodes.source(variable) {
+            Source::Label(key) if value.is_empty() => {
+                absent.push(json!({"key": key, "operator": "DoesNotExist"}))
+            }
+            Source::Label(key) => selector["matchLabels"][key] = json!(label_value(value)),
+            Source::Name | Source::Claim => unreachable!("labels alone choose a layer of many nodes"),
+        }
+    }
+    let claims =
+        layer.claims.iter().map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));
+    for (field, terms) in [("matchExpressions", absent), ("claims", claims.collect())] {
+        if !terms.is_empty() {
+            selector[field] = Value::Array(terms);
+        }
+    }
+    if selector == json!({}) { json!({"matchAll": true}) } else { selector }
+}
+
+fn numbered(name: &str, part: usize) -> String {
+    if part == 0 { name.to_owned() } else { format!("{name}-{}", part + 1) }
+}
+
+fn digest(value: &Value) -> String {
+    blake3::hash(value.to_string().as_bytes()).to_hex().to_string()
+}

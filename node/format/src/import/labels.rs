@@ -1,0 +1,101 @@
+//! Converts people's texts to names and label values, and keeps different texts apart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::schema::names::LABEL_BYTES_MAX;
+use unicode_normalization::UnicodeNormalization as _;
+
+/// Number of hexadecimal digits that tell texts with one label apart.
+const MARK_DIGITS: usize = 6;
+
+/// Writes a text in small Latin letters and digits, with a dash between words: `Köln Süd` becomes `koln-sud`.
+pub(super) fn latin(text: &str) -> String {
+    let plain = deunicode::deunicode_with_tofu_cow(text, " ").to_ascii_lowercase();
+    let words = plain.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    words.collect::<Vec<_>>().join("-")
+}
+
+/// Returns a label value that no other text gets: its Latin form, and a part of its hash.
+pub(super) fn marked(text: &str) -> String {
+    let hash = blake3::hash(text.as_bytes()).to_hex();
+    let start = cut(latin(text), LABEL_BYTES_MAX - MARK_DIGITS - 1);
+    format!("{start}-{}", &hash[..MARK_DIGITS]).trim_start_matches('-').to_owned()
+}
+
+/// The texts of one label in a table.
+#[derive(Default)]
+pub(super) struct Labels(BTreeMap<String, BTreeSet<String>>);
+
+impl Labels {
+    pub(super) fn add(&mut self, text: &str) {
+        self.0.entry(plain(text)).or_default().insert(folded(text));
+    }
+
+    /// Returns the value for a text. Of several texts with one Latin form, only that form itself goes unmarked.
+    pub(super) fn value(&self, text: &str) -> String {
+        let (plain, folded) = (plain(text), folded(text));
+        let is_shared = plain.is_empty() || self.0.get(&plain).is_some_and(|texts| texts.len() > 1);
+        if is_shared && folded != plain { marked(&folded) } else { plain }
+    }
+
+    /// Describes each group of texts that would have shared a value.
+    pub(super) fn collisions(&self) -> impl Iterator<Item = String> {
+        self.0.values().filter(|texts| texts.len() > 1).map(|texts| {
+            super::some_of(texts.iter().map(|text| format!("\"{text}\" is {}", self.value(text))), 5)
+        })
+    }
+}
+
+fn plain(text: &str) -> String {
+    cut(latin(text), LABEL_BYTES_MAX)
+}
+
+fn cut(mut latin: String, bytes_max: usize) -> String {
+    latin.truncate(bytes_max);
+    latin.trim_end_matches('-').to_owned()
+}
+
+/// Removes the differences that make no other name: letter case, spaces and punctuation. `A+` and `-5` keep their signs.
+fn folded(text: &str) -> String {
+    let is_between = |c: char| c.is_whitespace() || ".,'’´`\"-–—_/()".contains(c);
+    let text = text.nfkc().collect::<String>().to_lowercase();
+    let words: Vec<&str> = text.split(is_between).filter(|word| !word.is_empty()).collect();
+    let sign = |is_there: bool| if is_there { "-" } else { "" };
+    format!("{}{}{}", sign(text.starts_with('-')), words.join("-"), sign(text.ends_with('-')))
+}
+
+#[cfg(test)]
+mod tests {
+    use driftless_core::schema::names::check_dns_label;
+
+    use super::*;
+
+    #[test]
+    fn different_texts_get_different_values_and_spellings_get_one() {
+        let long = "Llanfair ".repeat(9);
+        let (upper, lower) = (format!("{long} Upper"), format!("{long} Lower"));
+        let texts = [
+            "Köln",
+            "Münster",
+            "Munster",
+            "東京",
+            "山西",
+            "陕西",
+            "Казань",
+            "A+",
+            "A-",
+            "A",
+            "?",
+            &upper,
+            &lower,
+        ];
+        let mut labels = Labels::default();
+        texts.iter().chain(&["St. Louis", "ST LOUIS"]).for_each(|text| labels.add(text));
+        let values: BTreeSet<String> = texts.iter().map(|text| labels.value(text)).collect();
+        assert_eq!(values.len(), texts.len(), "{values:?}");
+        assert!(values.iter().all(|value| check_dns_label(value).is_ok()), "{values:?}");
+        let read = ["Köln", "Munster", "Казань", "St. Louis", "ST LOUIS"].map(|text| labels.value(text));
+        assert_eq!(read, ["koln", "munster", "kazan", "st-louis", "st-louis"]);
+        assert_eq!(labels.collisions().count(), 4);
+    }
+}

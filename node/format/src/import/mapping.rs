@@ -1,0 +1,161 @@
+//! The mapping of a table of stores: which column becomes what, and how places become regions.
+//!
+//! The code knows no column and no country. `mapping.yaml` has the defaults, and a user's file is laid over them.
+
+use std::collections::BTreeMap;
+
+use driftless_core::replica::merge_patch;
+use driftless_core::schema::names::{check_dns_label, check_label_key, check_label_value};
+use regex::Regex;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::table::has_column;
+use super::{ImportError, open, read_all};
+use crate::yaml::{Dialect, Mode, parse_as};
+
+/// The default mapping as YAML, with comments that explain each part.
+pub const DEFAULT_MAPPING: &str = include_str!("mapping.yaml");
+
+/// What the columns of a table of stores become. [`DEFAULT_MAPPING`] explains the parts.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Mapping {
+    pub(super) name: Columns,
+    #[serde(default)]
+    pub(super) region: Columns,
+    #[serde(default)]
+    pub(super) labels: BTreeMap<String, Columns>,
+    #[serde(default)]
+    pub(super) annotations: BTreeMap<String, Columns>,
+    #[serde(default)]
+    pub(super) numbers: Vec<String>,
+    #[serde(default)]
+    pub(super) ignore: Vec<String>,
+    #[serde(default)]
+    pub(super) empty: Vec<String>,
+    #[serde(default)]
+    pub(super) values: BTreeMap<String, BTreeMap<String, Vec<String>>>,
+    #[serde(default)]
+    pub(super) countries: BTreeMap<String, Country>,
+}
+
+/// A column that the table must have, or some that it may have.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged, expecting = "expected the name of a column, or a list of names")]
+pub(super) enum Columns {
+    One(String),
+    Any(Vec<String>),
+}
+
+/// How the stores of one country get their regions.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase", default)]
+pub(super) struct Country {
+    pub(super) region: Option<String>,
+    /// By region, the codes of states with their names.
+    pub(super) states: BTreeMap<String, BTreeMap<String, String>>,
+    pub(super) shared_states: Vec<String>,
+    pub(super) postal_code: Option<String>,
+}
+
+impl Mapping {
+    /// Reads a file, and lays it over the defaults as a merge patch. So `null` removes a default.
+    pub fn read(path: &str) -> Result<Self, ImportError> {
+        let wrong =
+            |why: String| ImportError::NotThat { path: path.to_owned(), what: "mapping of columns", why };
+        let mut whole = defaults();
+        for document in parse_as(path, &read_all(path, open(path)?)?, Dialect::Of(Mode::Lenient))? {
+            merge_patch(&mut whole, &as_texts(document.value));
+        }
+        let mapping = Self::deserialize(whole).map_err(|error| wrong(error.to_string()))?;
+        mapping.check().map_err(wrong)?;
+        Ok(mapping)
+    }
+
+    /// Makes a label of a column. `text` is `KEY=COLUMN`, or a column whose name gives the key.
+    pub fn add_label(&mut self, text: &str) -> Result<(), String> {
+        let (key, column) = key_and_column(text)?;
+        self.labels.insert(key, column);
+        Ok(())
+    }
+
+    /// Makes an annotation of a column, as [`Mapping::add_label`] makes a label.
+    pub fn add_annotation(&mut self, text: &str) -> Result<(), String> {
+        let (key, column) = key_and_column(text)?;
+        self.annotations.insert(key, column);
+        Ok(())
+    }
+
+    /// Leaves a column out, without a note.
+    pub fn ignore(&mut self, column: &str) {
+        self.ignore.push(column.to_owned());
+    }
+
+    pub(super) fn has_name(&self, columns: &[String]) -> bool {
+        self.name.names().iter().any(|name| has_column(columns, name))
+    }
+
+    pub(super) fn has_place(&self, columns: &[String]) -> bool {
+        let mut places = self.labels.values().chain([&self.region]).flat_map(Columns::names);
+        matches!(self.name, Columns::One(_)) || places.any(|name| has_column(columns, name))
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.labels.keys().chain(self.annotations.keys()).try_for_each(|key| check_label_key(key))?;
+        self.values.values().flat_map(BTreeMap::keys).try_for_each(|value| check_label_value(value))?;
+        for (code, country) in &self.countries {
+            let mut names = country.states.keys().chain(&country.region).chain([code]);
+            names
+                .try_for_each(|name| check_dns_label(name))
+                .map_err(|why| format!("countries.{code}: {why}"))?;
+            let pattern = country.postal_code.as_deref().map(Regex::new).transpose();
+            pattern.map_err(|error| format!("countries.{code}.postalCode: {error}"))?;
+        }
+        Ok(())
+    }
+}
+
+impl Default for Mapping {
+    fn default() -> Self {
+        Self::deserialize(defaults()).expect("the default mapping has the form of a mapping")
+    }
+}
+
+impl Columns {
+    pub(super) fn names(&self) -> &[String] {
+        match self {
+            Self::One(name) => std::slice::from_ref(name),
+            Self::Any(names) => names,
+        }
+    }
+}
+
+impl Default for Columns {
+    fn default() -> Self {
+        Self::Any(vec![])
+    }
+}
+
+fn defaults() -> Value {
+    let documents = parse_as("the default mapping", DEFAULT_MAPPING.as_bytes(), Dialect::Of(Mode::Lenient));
+    documents.expect("the default mapping is YAML").remove(0).value
+}
+
+/// Turns numbers into texts, because a column may be called `2026`.
+fn as_texts(value: Value) -> Value {
+    match value {
+        Value::Number(_) | Value::Bool(_) => Value::from(value.to_string()),
+        Value::Array(items) => items.into_iter().map(as_texts).collect(),
+        Value::Object(map) => map.into_iter().map(|(key, value)| (key, as_texts(value))).collect(),
+        Value::Null | Value::String(_) => value,
+    }
+}
+
+fn key_and_column(text: &str) -> Result<(String, Columns), String> {
+    let (key, column) = text
+        .split_once('=')
+        .map_or((super::labels::latin(text), text), |(key, column)| (key.to_owned(), column));
+    check_label_key(&key)?;
+    Ok((key, Columns::One(column.to_owned())))
+}

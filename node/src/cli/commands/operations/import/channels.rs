@@ -1,0 +1,173 @@
+//! Decides which channels an import of a Helm index moves.
+//!
+//! A new app gets its channels. Those of an existing app move only on request, or within the series in its
+//! `spec.follow`. An annotation remembers the newest version that a channel has reached. So when people take a channel
+//! back, it stays there until a newer version appears.
+
+use std::collections::BTreeMap;
+
+use driftless_core::name::Kind;
+use driftless_core::schema::series::Series;
+use driftless_format::import::Version;
+use serde_json::{Value, json};
+
+use super::send::{Outcome, Sender, Sent, identity, plan_patch, refusal};
+use crate::cli::client::resource_names::Resource;
+use crate::cli::failure::Failure;
+use crate::cli::manifest::preview::Planned;
+use crate::cli::output::note::note;
+use crate::cli::output::print;
+
+/// Begins the annotation with the newest version that a channel has reached.
+const REACHED: &str = "import.driftless.dev/reached.";
+/// Most channels that the note about newer versions names.
+const TOLD_MAX: usize = 5;
+
+/// What an import does with one channel.
+#[derive(Debug, PartialEq, Eq)]
+enum Step<'v> {
+    /// The channel is at this newest version, or beyond it.
+    Reached(&'v str),
+    Move(&'v str),
+    /// The channel stays, though there is this newer version.
+    Stay(&'v str),
+}
+
+/// Sends the apps of an index, and then moves their channels. `versions` has the usable releases of each app.
+pub(super) async fn send(
+    sender: &Sender<'_>,
+    apps: Vec<Value>,
+    versions: &BTreeMap<String, Vec<String>>,
+) -> Result<Vec<Sent>, Failure> {
+    let resource = Resource::of_kind(Kind::App);
+    let (mut sent, mut moves, mut staying, mut planned) = (vec![], vec![], vec![], Planned::default());
+    for mut app in apps {
+        let (_, name) = identity(&app)?;
+        let live = sender.known(resource).await?.get(&name);
+        let before = live.as_ref().map_or(&app, |live| &live.resource).clone();
+        let (mut patch, mut said) = (json!({}), vec![]);
+        for (channel, step) in
+            steps(&before, versions.get(&name).map_or(&[], Vec::as_slice), sender.job.moves_channels)
+        {
+            let (reached, now) = (
+                format!("{REACHED}{channel}"),
+                before["spec"]["channels"][channel].as_str().unwrap_or("none"),
+            );
+            match step {
+                Step::Reached(version) => app["metadata"]["annotations"][reached] = json!(version),
+                Step::Stay(version) => staying.push(format!("{name} {channel} {now} ({version})")),
+                Step::Move(version) => {
+                    patch["metadata"]["annotations"][reached] = json!(version);
+                    patch["spec"]["channels"][channel] = json!(version);
+                    said.push(format!("{channel} {now} -> {version}"));
+                }
+            }
+        }
+        sent.push(sender.send(&app).await?);
+        if let Some(live) = live.filter(|_| !said.is_empty()) {
+            plan_patch(&mut planned, resource, &live, &patch);
+            moves.push((name, patch, said));
+        }
+    }
+    if !staying.is_empty() {
+        let more = if staying.len() > TOLD_MAX {
+            format!(" and {} more", staying.len() - TOLD_MAX)
+        } else {
+            String::new()
+        };
+        staying.truncate(TOLD_MAX);
+        let way = "--move-channels, a rollout or the app's spec.follow moves them";
+        note(&format!("channels stay behind newer versions: {}{more}; {way}", staying.join(", ")));
+    }
+    sent.extend(move_all(sender, &planned, moves).await?);
+    Ok(sent)
+}
+
+/// Moves channels, unless together they change too many sites.
+async fn move_all(
+    sender: &Sender<'_>,
+    planned: &Planned,
+    moves: Vec<(String, Value, Vec<String>)>,
+) -> Result<Vec<Sent>, Failure> {
+    let (job, resource) = (sender.job, Resource::of_kind(Kind::App));
+    if let Err(failure) = planned.check(job.session, job.max_sites_of_channels).await {
+        let Some(why) = refusal(&failure) else { return Err(failure) };
+        note(&format!("no channel moves: {why}"));
+        let refused = Sent { plural: "channels", outcome: Outcome::Refused, complaint: None };
+        return Ok(vec![refused; moves.iter().map(|(.., said)| said.len()).sum()]);
+    }
+    let mut sent = vec![];
+    for (name, patch, said) in moves {
+        let path = job.path(resource, Some(&name)).with_parameter(job.max_sites_of_channels);
+        let moved = job.session.merge_patch(&path, &patch).await.map(|_| Outcome::Moved);
+        let Sent { outcome, complaint, .. } = Sent::of(resource, &name, moved)?;
+        match complaint {
+            Some(why) => note(&format!("{} does not move: {why}", said.join(", "))),
+            None => print::out(&format!("{}: {}\n", resource.reported(&name), said.join(", ")))?,
+        }
+        sent.extend(said.iter().map(|_| Sent { plural: "channels", outcome, complaint: None }));
+    }
+    Ok(sent)
+}
+
+/// Returns the step of each channel for which there is a version.
+fn steps<'a, 'v>(app: &'a Value, versions: &'v [String], is_asked: bool) -> Vec<(&'a str, Step<'v>)> {
+    let parsed = |value: &Value| Version::parse(value.as_str()?).ok();
+    let mut series =
+        BTreeMap::from([("stable", (Series::all(false), false)), ("beta", (Series::all(true), false))]);
+    for (channel, text) in app["spec"]["follow"].as_object().into_iter().flatten() {
+        // A newer release may know other forms. Such a channel stays.
+        match text.as_str().and_then(|text| text.parse().ok()) {
+            Some(own) => series.insert(channel, (own, true)),
+            None => series.remove(channel.as_str()),
+        };
+    }
+    let versions: Vec<(Version, &str)> =
+        versions.iter().filter_map(|text| Some((Version::parse(text).ok()?, text.as_str()))).collect();
+    let step = |(channel, (series, follows)): (&'a str, (Series, bool))| {
+        let (newest, text) = versions.iter().filter(|(version, _)| version.is_in(&series)).max()?;
+        let now = &app["spec"]["channels"][channel];
+        let reached = parsed(&app["metadata"]["annotations"][format!("{REACHED}{channel}")]);
+        let was_there = reached.is_some_and(|reached| reached.is_in(&series) && reached >= *newest);
+        let step = match parsed(now) {
+            Some(now) if now >= *newest && was_there => return None,
+            Some(now) if now >= *newest => Step::Reached(text),
+            _ if is_asked => Step::Move(text),
+            version if follows && !was_there && (version.is_some() || now.is_null()) => Step::Move(text),
+            _ if now.is_null() => return None,
+            _ => Step::Stay(text),
+        };
+        Some((channel, step))
+    };
+    series.into_iter().filter_map(step).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_channel_moves_forward_on_request_or_within_its_series_and_never_undoes_a_rollback() {
+        let versions = ["1.9.0", "2.4.0", "2.5.0", "2.6.0-rc.1", "3.0.0"].map(str::to_owned);
+        for (now, follow, reached, is_asked, expected) in [
+            ("2.4.0", "", "2.4.0", false, Some(Step::Stay("3.0.0"))),
+            ("2.4.0", "", "3.0.0", true, Some(Step::Move("3.0.0"))),
+            ("2.4.0", "2.x", "2.4.0", false, Some(Step::Move("2.5.0"))),
+            ("2.4.0", "2.x", "3.0.0", false, Some(Step::Move("2.5.0"))),
+            ("2.4.0", "2.x-0", "", false, Some(Step::Move("2.6.0-rc.1"))),
+            ("2.4.0", "2.x", "2.5.0", false, Some(Step::Stay("2.5.0"))),
+            ("1.9.0", "2.x", "2.5.1", false, Some(Step::Stay("2.5.0"))),
+            ("2.4.0", "2.x", "2.5.0", true, Some(Step::Move("2.5.0"))),
+            ("3.0.0", "2.x", "", true, Some(Step::Reached("2.5.0"))),
+            ("latest", "2.x", "", false, Some(Step::Stay("2.5.0"))),
+            ("2.4.0", "4.x", "", true, None),
+        ] {
+            let mut app = json!({"metadata": {"annotations": {format!("{REACHED}stable"): reached}}, "spec": {"channels": {"stable": now}}});
+            if !follow.is_empty() {
+                app["spec"]["follow"] = json!({"stable": follow});
+            }
+            let step = steps(&app, &versions, is_asked).into_iter().find(|(channel, _)| *channel == "stable");
+            assert_eq!(step.map(|(_, step)| step), expected, "{app} {is_asked}");
+        }
+    }
+}

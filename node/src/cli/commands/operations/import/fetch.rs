@@ -1,0 +1,56 @@
+//! Downloads a chart whose index has no digest, and computes that.
+
+use std::io::Read as _;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use driftless_content::Digest;
+use driftless_format::import::Fetch;
+use ureq::Agent;
+use ureq::http::Uri;
+
+use super::known::Known;
+use crate::cli::client::web;
+
+/// Largest chart, in bytes. Helm unpacks no more.
+const CHART_BYTES_MAX: u64 = 100 << 20;
+/// Longest time for one chart.
+const DOWNLOAD_TIME_MAX: Duration = Duration::from_secs(600);
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// Returns what finds digests. A release never changes, so it downloads none that the catalog has.
+pub(super) fn digests(releases: Arc<Known>) -> Arc<Fetch> {
+    let agents = [OnceLock::new(), OnceLock::new()];
+    Arc::new(move |release, url| {
+        if let Some(digest) =
+            releases.get(release).and_then(|live| live.resource["spec"]["digest"].as_str().map(str::to_owned))
+        {
+            return Ok(digest);
+        }
+        let uri = url.parse::<Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+        let uri =
+            uri.ok_or("--fetch reads only http and https; `driftless catalog push` reads registries")?;
+        let host = uri.host().unwrap_or_default();
+        let is_local = web::is_local(host);
+        let agent = agents[usize::from(is_local)].get_or_init(|| web::agent(is_local));
+        // The rest of a URL may hold a password.
+        download(agent, url).map_err(|why| format!("{host}{} {why}", uri.path()))
+    })
+}
+
+fn download(agent: &Agent, url: &str) -> Result<String, String> {
+    let request = agent.get(url).config().timeout_global(Some(DOWNLOAD_TIME_MAX)).build();
+    let response = request.call().map_err(|error| format!("cannot be read: {error}"))?;
+    if response.status() != 200 {
+        return Err(format!("answers {}", response.status()));
+    }
+    let mut body = response.into_body().into_reader().take(CHART_BYTES_MAX + 1);
+    let mut magic = [0; 2];
+    if body.read_exact(&mut magic).is_err() || magic != GZIP_MAGIC {
+        return Err("is no packed chart; is it a page for signing in?".to_owned());
+    }
+    match Digest::of_reader(magic.chain(body)).map_err(|error| format!("broke off: {error}"))? {
+        (_, size) if size > CHART_BYTES_MAX => Err(format!("has more than {CHART_BYTES_MAX} bytes")),
+        (digest, _) => Ok(digest.to_string()),
+    }
+}

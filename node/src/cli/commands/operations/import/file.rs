@@ -1,0 +1,267 @@
+//! Imports one file, and tells the user how it went.
+//!
+//! A separate thread converts the file, and the number of pending requests is limited.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use driftless_core::name::Kind;
+use driftless_format::import::{Format, Input, LIKE_LABEL, PROBLEMS_MAX, Summary};
+use driftless_format::yaml::to_yaml;
+use futures_util::{Stream, StreamExt as _};
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::known::Known;
+use super::send::{Job, Outcome, Sender, Sent};
+use super::{channels, fetch};
+use crate::cli::client::resource_names::Resource;
+use crate::cli::failure::Failure;
+use crate::cli::manifest::preview::Planned;
+use crate::cli::output::note::note;
+use crate::cli::output::print;
+use crate::cli::output::table::align;
+
+/// Most resources that are read and wait to be sent.
+const WAITING_MAX: usize = 256;
+/// Pause between two progress messages.
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+/// Most refusals of the node that are printed in full.
+const TOLD_MAX: u64 = 20;
+/// Resources that a dry run shows, and the most lines of each.
+const SHOWN_MAX: usize = 3;
+const SHOWN_LINES_MAX: usize = 40;
+
+/// The result of a file's import.
+#[derive(Debug)]
+pub(in crate::cli) struct Done {
+    summary: Summary,
+    counts: BTreeMap<(&'static str, Outcome), u64>,
+}
+
+/// What an import has seen so far.
+#[derive(Default)]
+struct Progress {
+    counts: BTreeMap<(&'static str, Outcome), u64>,
+    complaints: u64,
+    first: Vec<Value>,
+    /// The apps, which wait for their releases.
+    apps: Vec<Value>,
+    /// By app, the versions to which a channel may move.
+    versions: BTreeMap<String, Vec<String>>,
+    /// Kinds and names of what Hiera gives.
+    of_hiera: BTreeSet<(String, String)>,
+}
+
+impl Done {
+    /// Returns whether the node has all that the file holds, and nothing in its way.
+    pub(super) fn is_whole(&self) -> bool {
+        let is_bad = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Refused | Outcome::Outdated);
+        self.summary.report.refused == 0 && !self.counts.keys().any(is_bad)
+    }
+
+    /// Returns a summary as one line.
+    pub(in crate::cli) fn summary(&self, file: &str) -> String {
+        let counted = |((plural, outcome), count)| {
+            format!("{count} {plural} {}", format!("{outcome:?}").to_lowercase())
+        };
+        let mut parts: Vec<String> = self.counts.clone().into_iter().map(counted).collect();
+        let report = &self.summary.report;
+        let left_out = if report.format == Format::Hiera { "left out or not exact" } else { "left out" };
+        parts.extend(parts.is_empty().then(|| "nothing".to_owned()));
+        parts.extend((report.repeated > 0).then(|| format!("{} entries repeated", report.repeated)));
+        parts.extend((report.refused > 0).then(|| format!("{} entries {left_out}", report.refused)));
+        format!("{file}: {}", parts.join(", "))
+    }
+}
+
+/// Imports one file.
+pub(in crate::cli) async fn import_file(
+    job: &Job<'_>,
+    file: &str,
+    format: Option<Format>,
+) -> Result<Done, Failure> {
+    let failed = |error| Failure::Refused(format!("reading {file} failed: {error}"));
+    let (path, options, extras) = (file.to_owned(), job.options.clone(), job.extras.clone());
+    let read = spawn_blocking(move || (Input::read(&path, format, &options, &extras), options, extras));
+    let (input, options, mut extras) = read.await.map_err(failed)?;
+    let input = input?;
+    let format = input.format();
+    let sender = Sender::new(job, format);
+    if job.fetches && format == Format::HelmIndex {
+        extras.fetch = Some(fetch::digests(sender.known(Resource::of_kind(Kind::Release)).await?));
+    }
+    let (queue, mut resources) = mpsc::channel::<Value>(WAITING_MAX);
+    // After a failed send the channel is closed. The thread then converts the rest of the file without effect.
+    let converting = spawn_blocking(move || {
+        input.convert(&options, &extras, &mut |resource| drop(queue.blocking_send(resource)))
+    });
+    let mut progress = Progress::default();
+    let resources = futures_util::stream::poll_fn(|context| resources.poll_recv(context));
+    progress.send_all(&sender, file, format, resources).await?;
+    let summary = converting.await.map_err(failed)??;
+    for sent in channels::send(&sender, std::mem::take(&mut progress.apps), &progress.versions).await? {
+        progress.count(sent);
+    }
+    if format == Format::Hiera && !summary.is_partial {
+        progress.prune(&sender).await?;
+    }
+    if job.dry_run.is_some() {
+        print::out(&preview(&summary, &progress.first))?;
+    }
+    let problems = &summary.report.problems;
+    summary.notes.iter().for_each(|text| note(&format!("Note: {file}: {text}")));
+    for problem in problems {
+        note(&if problem.at.starts_with(file) { problem.to_string() } else { format!("{file}: {problem}") });
+    }
+    if problems.len() == PROBLEMS_MAX {
+        note(&format!("{file}: further problems are only counted"));
+    }
+    Ok(Done { summary, counts: progress.counts })
+}
+
+impl Progress {
+    async fn send_all(
+        &mut self,
+        sender: &Sender<'_>,
+        file: &str,
+        format: Format,
+        mut resources: impl Stream<Item = Value> + Unpin,
+    ) -> Result<(), Failure> {
+        // The loop below must wait only for answers, because a pending request may hold the lock of this list.
+        let releases = match format {
+            Format::HelmIndex => sender.known(Resource::of_kind(Kind::Release)).await?,
+            _ => Arc::default(),
+        };
+        // Under a limit, the node judges the whole file before it gets any of it. The resources wait as compact text.
+        let mut whole = vec![];
+        if sender.job.is_limited {
+            let mut planned = Planned::default();
+            while let Some(resource) = resources.next().await {
+                if resource["kind"] != "App" {
+                    sender.plan(&mut planned, &resource).await?;
+                }
+                whole.push(resource.to_string().into_boxed_str());
+            }
+            planned.check(sender.job.session, sender.job.max_sites).await?;
+        }
+        let whole =
+            whole.into_iter().map(|text| serde_json::from_str(&text).expect("it was written as JSON"));
+        let send = async |resource: Value| {
+            let sent = if resource["kind"] == "App" { None } else { Some(sender.send(&resource).await?) };
+            Ok::<_, Failure>((resource, sent))
+        };
+        let mut answers = std::pin::pin!(
+            futures_util::stream::iter(whole)
+                .chain(resources)
+                .map(|resource| send(resource))
+                .buffered(sender.job.concurrency)
+        );
+        let (mut total, mut say_at) = (0u64, Instant::now() + PROGRESS_EVERY);
+        while let Some(answer) = answers.next().await {
+            let (resource, sent) = answer?;
+            self.take(&releases, format, resource, sent);
+            total += 1;
+            if Instant::now() >= say_at {
+                note(&format!("{file}: {total} so far"));
+                say_at = Instant::now() + PROGRESS_EVERY;
+            }
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, releases: &Known, format: Format, resource: Value, sent: Option<Sent>) {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (name, spec) = (text(&resource["metadata"]["name"]), &resource["spec"]);
+        if self.first.len() < SHOWN_MAX {
+            self.first.push(resource.clone());
+        }
+        let Some(sent) = sent else { return self.apps.push(resource) };
+        if format == Format::Hiera {
+            self.of_hiera.insert((text(&resource["kind"]), name));
+        } else if format == Format::HelmIndex && sent.outcome != Outcome::Refused {
+            if releases.get(&name).is_none_or(|live| live.resource["spec"]["yanked"] != true) {
+                self.versions.entry(text(&spec["app"])).or_default().push(text(&spec["version"]));
+            }
+        }
+        self.count(sent);
+    }
+
+    fn count(&mut self, Sent { plural, outcome, complaint }: Sent) {
+        *self.counts.entry((plural, outcome)).or_default() += 1;
+        if let Some(complaint) = complaint {
+            self.complaints += 1;
+            if self.complaints <= TOLD_MAX + 1 {
+                note(if self.complaints <= TOLD_MAX {
+                    &complaint
+                } else {
+                    "more were refused; they are only counted"
+                });
+            }
+        }
+    }
+
+    /// Names or deletes what an earlier import of Hiera made and this one does not. It spares the sites of other tables.
+    async fn prune(&mut self, sender: &Sender<'_>) -> Result<(), Failure> {
+        let job = sender.job;
+        let has = |kind: &str, name: &str| self.of_hiera.contains(&(kind.to_owned(), name.to_owned()));
+        let (mut outdated, mut planned) = (vec![], Planned::default());
+        for resource in [Kind::Profile, Kind::Override].map(Resource::of_kind) {
+            let known = sender.known(resource).await?;
+            for (name, live) in known
+                .names()
+                .filter(|name| !has(resource.kind, name))
+                .filter_map(|name| Some((name, known.get(name)?)))
+            {
+                let spec = &live.resource["spec"];
+                let like = spec["selector"]["matchLabels"][LIKE_LABEL].as_str();
+                let site = name.split_once('.').map(|(site, _)| site).or(like);
+                // The first release named no manager.
+                let is_older = name.contains("hiera")
+                    && spec["reason"].as_str().is_some_and(|reason| reason.starts_with("imported: "));
+                if (is_older || !live.of_hiera.is_null()) && site.is_none_or(|site| has("Site", site)) {
+                    planned.delete(resource, &job.session.namespace, name);
+                    outdated.push((resource, name.to_owned()));
+                }
+            }
+        }
+        if job.prunes {
+            planned.check(job.session, job.max_sites).await?;
+        }
+        for (resource, name) in outdated {
+            let path = job.path(resource, Some(&name)).with_parameter(job.max_sites);
+            let outcome = if job.prunes {
+                job.session.delete(&path).await.map(|_| Outcome::Deleted)
+            } else {
+                Ok(Outcome::Outdated)
+            };
+            let mut sent = Sent::of(resource, &name, outcome)?;
+            if !job.prunes {
+                sent.complaint = Some(format!(
+                    "{} still applies, and Hiera no longer gives it; --prune deletes it",
+                    resource.reported(&name)
+                ));
+            }
+            self.count(sent);
+        }
+        Ok(())
+    }
+}
+
+/// Shows what each column becomes, and the first resources.
+fn preview(summary: &Summary, first: &[Value]) -> String {
+    let rows = summary.columns.iter().map(|(column, what)| vec![column.clone(), what.clone()]);
+    let rows: Vec<Vec<String>> =
+        [vec!["COLUMN".to_owned(), "BECOMES".to_owned()]].into_iter().chain(rows).collect();
+    let mut out = if summary.columns.is_empty() { String::new() } else { align(&rows) };
+    for resource in first {
+        let yaml = to_yaml(resource);
+        out.push_str("---\n");
+        out.extend(yaml.split_inclusive('\n').take(SHOWN_LINES_MAX));
+        out.push_str(if yaml.lines().count() > SHOWN_LINES_MAX { "# …\n" } else { "" });
+    }
+    out
+}

@@ -1,0 +1,72 @@
+//! The resources that exist before an import, reduced to what it compares.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::cli::client::context::Session;
+use crate::cli::client::resource_names::Resource;
+use crate::cli::failure::Failure;
+use crate::cli::manifest::three_way::LAST_APPLIED;
+
+/// The manager of the fields that an import of Hiera writes. A later one removes only these.
+pub(super) const HIERA_MANAGER: &str = "driftless-hiera";
+
+/// The resources of one kind as JSON, by name. As trees, 100,000 sites would take a gigabyte.
+#[derive(Default)]
+pub(super) struct Known(BTreeMap<Box<str>, Box<str>>);
+
+/// An existing resource.
+pub(super) struct Live {
+    /// The parts that people write.
+    pub(super) resource: Value,
+    /// The fields that an import of Hiera wrote last, as in `managedFields`; null if it wrote none.
+    pub(super) of_hiera: Value,
+}
+
+impl Known {
+    pub(super) async fn list(session: &Session, resource: Resource) -> Result<Self, Failure> {
+        let mut known = Self::default();
+        let path = resource.path(Some(&session.namespace), None);
+        let take = |item: Value| {
+            let name = item["metadata"]["name"].as_str().unwrap_or_default().into();
+            let Live { resource, of_hiera } = Live::of(item);
+            known.0.insert(name, Value::Array(vec![resource, of_hiera]).to_string().into());
+            None
+        };
+        session.list_with(&path, false, take).await?;
+        Ok(known)
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<Live> {
+        let (resource, of_hiera) = serde_json::from_str(self.0.get(name)?).expect("it is kept as JSON");
+        Some(Live { resource, of_hiera })
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|name| &**name)
+    }
+}
+
+impl Live {
+    pub(super) fn of(mut item: Value) -> Self {
+        let mut metadata = item["metadata"].take();
+        // An import removes no value of a manifest, so it ignores the one that `apply` remembers.
+        if let Some(annotations) = metadata["annotations"].as_object_mut() {
+            annotations.remove(LAST_APPLIED);
+        }
+        let mut managers = metadata["managedFields"].as_array_mut().into_iter().flatten();
+        let of_hiera =
+            managers.find(|entry| entry["manager"] == HIERA_MANAGER).map(|entry| entry["fieldsV1"].take());
+        let mut resource = json!({"metadata": {}});
+        for field in ["name", "namespace", "labels", "annotations"] {
+            resource["metadata"][field] = metadata[field].take();
+        }
+        resource["spec"] = item["spec"].take();
+        // A site writes the status of its machines. Nodes compute that of the other kinds.
+        if item["status"].get("ready").is_some() {
+            resource["status"] = item["status"].take();
+        }
+        Self { resource, of_hiera: of_hiera.unwrap_or_default() }
+    }
+}
