@@ -453,12 +453,13 @@ fn tidy(text: &mut String) {
 }
 
 fn read_all(name: &str, reader: impl Read) -> Result<Vec<u8>, ImportError> {
-    let mut bytes = Vec::new();
+    // A buffer that grows holds much of a large file twice.
+    let size = std::fs::metadata(name).map_or(0, |file| file.len().min(IMPORT_BYTES_MAX));
+    let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
     reader.take(IMPORT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|source| unreadable(name, source))?;
     if bytes.len() as u64 > IMPORT_BYTES_MAX {
         return Err(ImportError::TooLarge { path: name.to_owned() });
     }
-    bytes.shrink_to_fit();
     Ok(bytes)
 }
 

@@ -152,8 +152,8 @@ pub(crate) async fn resolved(
     .await
 }
 
-/// Computes the status of each site among some documents, as JSON. It keeps nothing, and costs only these sites.
-pub(crate) async fn statuses_once(api: &Api, views: &[View]) -> Result<Vec<Option<Arc<str>>>, StatusError> {
+/// Computes the status of each site among some documents. It keeps nothing, and costs only these sites.
+pub(crate) async fn statuses_once(api: &Api, views: &[View]) -> Result<Vec<Option<Value>>, StatusError> {
     let mut statuses = Vec::with_capacity(views.len());
     for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()).map(<[View]>::to_vec)
     {
@@ -169,17 +169,22 @@ pub(crate) async fn statuses_once(api: &Api, views: &[View]) -> Result<Vec<Optio
         let api = api.clone();
         let computed = blocking(move || {
             let sites: Vec<Arc<SiteFacts>> = sites.into_iter().map(Arc::new).collect();
-            let (many, mut alike) = (desired.of_many(), BTreeMap::new());
-            let statuses = sites.iter().map(|facts| {
-                let inputs = many.inputs(facts);
-                let resolve = || Arc::new(Outcome::of(&inputs));
-                let outcome = Likeness::of(&inputs).map_or_else(resolve, |likeness| {
-                    Arc::clone(alike.entry(likeness).or_insert_with(resolve))
+            let many = desired.of_many();
+            let parts = api.threads().spread(&sites, |sites| {
+                let mut alike = BTreeMap::new();
+                let statuses = sites.iter().map(|facts| {
+                    let inputs = many.inputs(facts);
+                    let resolve = || Arc::new(Outcome::of(&inputs));
+                    let shared = |likeness| Arc::clone(alike.entry(likeness).or_insert_with(resolve));
+                    let resolved = Resolved {
+                        facts: Arc::clone(facts),
+                        outcome: Likeness::of(&inputs).map_or_else(resolve, shared),
+                    };
+                    Some(status(&api, &resolved, &ShownPresence::now(&api, &facts.document)))
                 });
-                let shown = ShownPresence::now(&api, &facts.document);
-                Some(status(&api, &Resolved { facts: Arc::clone(facts), outcome }, &shown).to_string().into())
+                statuses.collect::<Vec<_>>()
             });
-            statuses.collect::<Vec<_>>()
+            parts.into_iter().flatten().collect::<Vec<_>>()
         });
         statuses.extend(computed.await?);
     }

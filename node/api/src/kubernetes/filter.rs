@@ -93,11 +93,19 @@ impl Filter {
     }
 
     /// Returns up to `limit` documents that follow a namespace and a name, and that the filter may cover. It reads none of them.
-    pub(super) fn names_after(&self, held: &Held, after: (&str, &str), limit: usize) -> Vec<Document> {
+    ///
+    /// With `by_labels` it asks the index of labels, which costs all documents with the rarest label.
+    pub(super) fn names_after(
+        &self,
+        held: &Held,
+        after: (&str, &str),
+        limit: usize,
+        by_labels: bool,
+    ) -> Vec<Document> {
         let Subject::Documents(kind) = self.subject else { return vec![] };
         let (namespace, labels) = (self.namespace.as_deref(), self.labels.fixed());
         let after = after.max((namespace.unwrap_or_default(), ""));
-        let mut names = match labels.is_empty() {
+        let mut names = match labels.is_empty() || !by_labels {
             true => held.names_after(kind, after.0, after.1, limit),
             false => held.names(kind, namespace, &labels),
         };

@@ -1,6 +1,6 @@
 //! Lists of a feed's objects, in pages, as JSON or as a table.
 
-mod large;
+pub(super) mod large;
 
 use std::sync::Arc;
 

@@ -3,6 +3,7 @@
 //! A watch is a place in a feed. It holds no state of the resources, so many watches cost little, and a slow client
 //! delays no other. A client that falls too far behind gets the event `ERROR` with the code 410, and lists again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
 use super::feed::changes::{EventType, Object};
+use super::feed::object::Name;
 use super::feed::{Feed, Need, expired};
 use super::filter::Filter;
-use super::lists::{PART_BYTES, shown_as_table};
+use super::lists::{PART_BYTES, large, shown_as_table};
 use super::table::{RowObject, table};
 use crate::Api;
 use crate::http::request::{ListQuery, is_true};
@@ -50,6 +52,7 @@ pub(crate) async fn watch(
         news: feed.news(),
         after: 0,
         initial: Vec::new(),
+        created: None,
         begins: false,
         ends_at: Instant::now() + lasts.min(WATCH_MAX),
         bookmark_at: Instant::now() + BOOKMARK_EVERY,
@@ -69,7 +72,10 @@ pub(crate) async fn watch(
         Ok(Some(start)) if !sends_initial => watcher.after = start,
         Ok(_) => watcher.begin(sends_initial || query.send_initial_events.is_none()).await?,
         // Clients expect this answer in the stream. Many never list again after another one.
-        Err(error) if error.reason() == "Expired" => watcher.failure = Some(error),
+        Err(error) if error.reason() == "Expired" => {
+            let goes_on = !sends_initial && watcher.follow_large_list(&query.resource_version).await?;
+            watcher.failure = (!goes_on).then_some(error);
+        }
         Err(error) => return Err(error),
     }
     watcher.begins = sends_initial && watcher.bookmarks;
@@ -90,6 +96,8 @@ struct Watcher {
     after: u64,
     /// Present objects that the client does not know yet, newest first.
     initial: Vec<Arc<Object>>,
+    /// The initial objects that are new, if the client has listed the others.
+    created: Option<BTreeSet<Name>>,
     /// Whether a bookmark follows the initial objects.
     begins: bool,
     ends_at: Instant,
@@ -122,6 +130,30 @@ impl Watcher {
         Ok(())
     }
 
+    /// Begins behind a list that was read without the feed. Returns false if the client has to list again.
+    ///
+    /// The watch first sends what was written since, and every site, whose status may have moved. It cannot tell of an
+    /// object that is gone.
+    async fn follow_large_list(&mut self, version: &str) -> Result<bool, StatusError> {
+        let Ok(Some(position)) = self.api.versions().parse(version) else { return Ok(false) };
+        if !large::is_large(&self.api, &self.feed).await? {
+            return Ok(false);
+        }
+        self.begin(true).await?;
+        let filter = self.filter.clone();
+        let changed = self.api.read(move |held| {
+            let changes = held.changes(position, usize::MAX).ok()?.into_iter();
+            Some(changes.filter(|change| filter.is_about(&change.document)).collect::<Vec<_>>())
+        });
+        let Some(changes) = changed.await? else { return Ok(false) };
+        let mut changed: BTreeSet<Name> = changes.iter().map(|change| Name::of(&change.document)).collect();
+        self.initial.retain(|object| changed.remove(&object.name) || object.state.status.is_some());
+        self.created = Some(
+            changes.iter().filter(|change| change.created).map(|change| Name::of(&change.document)).collect(),
+        );
+        Ok(changed.is_empty())
+    }
+
     /// Returns the next lines, or `None` at the end of the watch.
     async fn next(&mut self) -> Option<String> {
         let mut lines = String::new();
@@ -143,7 +175,13 @@ impl Watcher {
         self.failure.take().map_or(Ok(()), Err)?;
         while lines.len() < PART_BYTES {
             let Some(object) = self.initial.pop() else { break };
-            self.write(lines, EventType::Added, &object, object.number);
+            let is_new = self.created.as_ref().is_none_or(|created| created.contains(&object.name));
+            self.write(
+                lines,
+                if is_new { EventType::Added } else { EventType::Modified },
+                &object,
+                object.number,
+            );
         }
         if self.initial.is_empty() && std::mem::take(&mut self.begins) {
             self.bookmark(lines, json!({"annotations": {"k8s.io/initial-events-end": "true"}}));

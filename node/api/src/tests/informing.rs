@@ -281,13 +281,25 @@ async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
     assert_eq!(pages(&SITES.replace("acme", "other"), "limit=5").await, [Value::Null; 0]);
     let table = rig.get_table(&format!("{SITES}?limit=600")).await;
     assert_eq!(table["rows"].as_array().unwrap().len(), 500);
+    let bare = async || rig.get_table(&format!("{SITES}?limit=3&includeObject=None")).await["rows"].take();
+    let cells = bare().await;
     let feed = rig.api.feed(crate::kubernetes::kinds::Subject::Documents(Kind::Site));
     assert_eq!(feed.changes().objects(None).count(), 0);
-    // A watch from such a list ends at once. The next list has a version from which one goes on.
-    let informer = Informer::list(&rig, "limit=1").await;
-    let ended = informer.open(&rig).await.frame().await.unwrap().unwrap().into_data().unwrap();
-    assert_eq!(serde_json::from_slice::<Value>(&ended).unwrap()["object"]["code"], 410);
-    assert_eq!(Informer::list(&rig, "limit=1").await.watch(&rig).await, 0);
+    // A watch goes on from such a list, unless an object has left it since.
+    let [mut following, stopped] =
+        [Informer::list(&rig, queries[1]).await, Informer::list(&rig, queries[1]).await];
+    let first = async |informer: &Informer| {
+        informer.open(&rig).await.frame().await.unwrap().unwrap().into_data().unwrap()
+    };
+    holds(&rig, Kind::Site, "store-new", site("store-new", "be")).await;
+    let mut body = following.open(&rig).await;
+    while following.sites.len() < 21 {
+        following.next(&mut body).await;
+    }
+    assert_eq!(following.sites, Informer::list(&rig, queries[1]).await.sites);
+    holds(&rig, Kind::Site, "store-new", site("store-new", "de")).await;
+    assert_eq!(serde_json::from_slice::<Value>(&first(&stopped).await).unwrap()["object"]["code"], 410);
+    assert_eq!(bare().await, cells);
     for (query, direct) in queries.into_iter().zip(direct) {
         assert_eq!(pages(SITES, query).await, direct, "{query}");
     }

@@ -243,6 +243,8 @@ impl<'p> Stores<'p> {
                     .then(|| (*key, if is_spelled { text.to_owned() } else { all.value(text) })),
             );
         }
+        // A cell of punctuation alone has no value.
+        labels.retain(|_, value| !value.is_empty());
         let address = self.plan.address(row);
         let place = self.places.of(&address);
         labels.extend(place.country.map(|country| (COUNTRY, country.to_owned())));

@@ -138,7 +138,7 @@ fn write(text: &mut Vec<u8>, value: &impl Serialize) {
 }
 
 /// Returns a value as JSON, in half the time of `to_string`.
-pub(super) fn text_of(value: &Value) -> String {
+pub(crate) fn text_of(value: &Value) -> String {
     serde_json::to_string(value).expect("a value is JSON")
 }
 

@@ -261,7 +261,7 @@ fn shows(feed: &Feed, document: &Document, position: u64) -> bool {
 /// Reads documents, and leaves out those that are damaged beyond their history. The feed keeps their last state.
 ///
 /// Damage to the whole store is an error, because an empty list would look like the deletion of everything.
-fn readable(
+pub(crate) fn readable(
     held: &Held,
     documents: impl IntoIterator<Item = Document>,
 ) -> Result<Vec<(Document, Option<View>)>, StoreError> {

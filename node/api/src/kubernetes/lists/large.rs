@@ -1,8 +1,8 @@
 //! Pages of a kind with very many documents, read from the replica and kept nowhere.
 //!
 //! A feed holds every object of its kind with its status, which takes a gigabyte for 100,000 sites. A list alone is not
-//! worth that. Its pages have versions of the log, and a watch from there is told to list again. From that watch on,
-//! lists of the kind come from its feed.
+//! worth that. Its pages have versions of the log, from which a watch can go on. From the first watch on, lists of the
+//! kind come from its feed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,16 +12,16 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use driftless_core::name::Kind;
 use driftless_core::replica::View;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Continued, shown_as_table};
+use super::{Continued, list_opening, shown_as_table};
 use crate::Api;
-use crate::documents::views;
 use crate::fleet::site_status::statuses_once;
 use crate::http::status_error::StatusError;
 use crate::kubernetes::feed::Feed;
-use crate::kubernetes::feed::object::{Name, State, Written};
-use crate::kubernetes::filter::Filter;
+use crate::kubernetes::feed::object::{Name, State, Written, text_of};
+use crate::kubernetes::feed::source::readable;
+use crate::kubernetes::filter::{Filter, as_it_was};
 use crate::kubernetes::kinds::Subject;
 use crate::kubernetes::table::RowObject;
 use crate::threads::blocking;
@@ -31,17 +31,18 @@ const FED_MAX: usize = 20_000;
 /// Most objects of a page. Kubernetes allows fewer than the client's limit.
 const PAGE_MAX: usize = 500;
 
-/// Returns whether a page comes from the replica. The status of a profile needs all sites, so it never does.
+/// Returns whether a page comes from the replica. A list that began there goes on there.
 pub(super) async fn is_due(api: &Api, feed: &Feed, from: Option<&Continued>) -> Result<bool, StatusError> {
-    let kind = match feed.subject() {
-        Subject::Documents(Kind::Profile) | Subject::Namespaces => return Ok(false),
-        Subject::Documents(kind) => kind,
-    };
-    if from.is_some_and(|from| api.versions().parse(&from.version).is_ok_and(|position| position.is_some())) {
-        return Ok(true);
+    let goes_on = from.is_some_and(|from| matches!(api.versions().parse(&from.version), Ok(Some(_))));
+    Ok((goes_on || !feed.is_watched.load(Ordering::Relaxed)) && is_large(api, feed).await?)
+}
+
+/// Returns whether a kind has too many documents for a feed. The status of a profile needs one in any case.
+pub(in crate::kubernetes) async fn is_large(api: &Api, feed: &Feed) -> Result<bool, StatusError> {
+    match feed.subject() {
+        Subject::Documents(Kind::Profile) | Subject::Namespaces => Ok(false),
+        Subject::Documents(kind) => Ok(api.read_briefly(move |held| held.count(kind)).await? > FED_MAX),
     }
-    Ok(!feed.is_watched.load(Ordering::Relaxed)
-        && api.read_briefly(move |held| held.count(kind)).await? > FED_MAX)
 }
 
 /// Answers with one page, as a table if `rows` says what these carry.
@@ -57,14 +58,20 @@ pub(super) async fn page(
     let mut from = from.unwrap_or(Continued { version, after: Name::new("", "") });
     let mut metadata = json!({"resourceVersion": from.version});
     let mut found: Vec<View> = vec![];
+    let mut is_sparse = false;
     loop {
         let (own, after, wanted) = (filter.clone(), from.after.clone(), limit.min(PAGE_MAX));
-        let mut names =
-            api.read(move |held| own.names_after(held, (&after.namespace, &after.name), PAGE_MAX)).await?;
+        let mut names = api
+            .read(move |held| own.names_after(held, (&after.namespace, &after.name), PAGE_MAX, is_sparse))
+            .await?;
         let Some(last) = names.last() else { break };
         from.after = Name::of(last);
         names.retain(|document| filter.is_about(document));
-        found.extend(views(api, names).await?.into_iter().filter(|view| filter.selects(&view.resource)));
+        let views = api.read(move |held| readable(held, names)).await?.map_err(StatusError::internal)?;
+        found.extend(
+            views.into_iter().filter_map(|(_, view)| view).filter(|view| filter.selects(&view.resource)),
+        );
+        is_sparse |= found.len() * 2 < PAGE_MAX;
         if found.len() >= wanted {
             found.truncate(wanted);
             from.after = Name::of(&found[wanted - 1].document);
@@ -73,26 +80,53 @@ pub(super) async fn page(
         }
     }
     let statuses = statuses_once(api, &found).await?;
-    let api = api.clone();
-    blocking(move || {
-        let opening = feed.opening();
-        let objects = found.into_iter().zip(statuses).map(|(view, status)| {
-            let written = Arc::new(Written::of(&view, status.is_some()));
-            let mut text = String::new();
-            State { position: view.version, written, status }.write_to(
-                &mut text,
-                &opening,
-                &api.versions().format(view.version),
-            );
-            text
-        });
-        let Some(rows) = rows else {
-            let items = objects.collect::<Vec<_>>().join(",");
-            let text = format!("{}{items}]}}", super::list_opening(&feed, &metadata));
-            return ([(header::CONTENT_TYPE, "application/json")], text).into_response();
-        };
-        let resources = objects.map(|text| serde_json::from_str(&text).expect("an object is JSON")).collect();
-        Json(shown_as_table(&api, feed.subject(), resources, metadata, rows)).into_response()
+    let (api, objects) = (api.clone(), found.into_iter().zip(statuses).collect());
+    blocking(move || match rows {
+        None => as_json(&api, &feed, &metadata, objects),
+        Some(rows) => as_table(&api, &feed, metadata, objects, rows),
     })
     .await
+}
+
+/// Documents, each with the status that the node computes for it.
+type Objects = Vec<(View, Option<Value>)>;
+
+fn as_json(api: &Api, feed: &Feed, metadata: &Value, objects: Objects) -> Response {
+    let opening = feed.opening();
+    let text = |(view, status): &(View, Option<Value>)| {
+        let written = Arc::new(Written::of(view, status.is_some()));
+        let state = State {
+            position: view.version,
+            written,
+            status: status.as_ref().map(|status| text_of(status).into()),
+        };
+        let mut text = String::new();
+        state.write_to(&mut text, &opening, &api.versions().format(view.version));
+        text
+    };
+    let items =
+        api.threads().spread(&objects, |objects| objects.iter().map(text).collect::<Vec<_>>()).concat();
+    let text = format!("{}{}]}}", list_opening(feed, metadata), items.join(","));
+    ([(header::CONTENT_TYPE, "application/json")], text).into_response()
+}
+
+fn as_table(api: &Api, feed: &Feed, metadata: Value, objects: Objects, rows: RowObject) -> Response {
+    let resources = objects.into_iter().map(|(view, status)| {
+        let mut resource = match rows {
+            // Cells show none of the metadata that differs from the stored form.
+            RowObject::None => Arc::unwrap_or_clone(view.resource),
+            // The managers of fields would be half of each row, and no table shows them.
+            RowObject::Metadata => {
+                let mut resource = crate::metadata::shown_apart(&view.resource).0;
+                resource["metadata"]["resourceVersion"] = json!(api.versions().format(view.version));
+                resource
+            }
+            RowObject::Whole => as_it_was(api, &view),
+        };
+        if let Some(status) = status {
+            resource["status"] = status;
+        }
+        resource
+    });
+    Json(shown_as_table(api, feed.subject(), resources.collect(), metadata, rows)).into_response()
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use driftless_core::schema::names::check_label_key;
 use serde_json::{Map, Value};
 
 use super::levels::{Level, Levels};
@@ -144,16 +145,20 @@ impl Layers {
         self.told[level].iter().any(|name| nodes.source(name) == Source::Name)
     }
 
+    /// Returns a variable of a level that needs a column and has none. A claim is no list, and its name is a label's.
+    fn lacking(&self, level: usize, nodes: &Nodes) -> Option<&str> {
+        let template = &self.levels.all[level].template;
+        let unfit = template.variables().filter(|name| check_label_key(name).is_err());
+        unfit.chain(template.list.as_deref()).find(|name| nodes.source(name) == Source::Claim)
+    }
+
     /// Returns the files that the nodes of the table read.
     fn of_nodes(&self, import: &mut Import<'_>, names: &Names, nodes: &Nodes) -> Vec<Match> {
         let mut matches = vec![];
         for (level, Level { directory, template, .. }) in self.levels.all.iter().enumerate() {
-            if let Some(list) = template.list.as_ref().filter(|list| nodes.source(list) == Source::Claim) {
-                import.refuse(
-                    1,
-                    format!("mapped_paths of {list}"),
-                    "the table of nodes has no such column, so its files are left out",
-                );
+            if let Some(variable) = self.lacking(level, nodes) {
+                let why = "no site can report it, and the table of nodes has no such column; so its files are left out";
+                import.refuse(1, format!("variable {variable}"), why);
                 continue;
             }
             let mut all: BTreeSet<Bindings> = nodes
@@ -225,12 +230,12 @@ impl Layers {
             for (level, all) in of_many {
                 let (claims, told) =
                     all.into_iter().partition(|(name, _)| nodes.source(name) == Source::Claim);
-                let is_mapped = self.levels.all[level]
-                    .template
-                    .list
-                    .as_ref()
-                    .is_some_and(|list| nodes.source(list) == Source::Claim);
-                matches.extend((!is_mapped).then(|| Match { level, name: name.clone(), told, claims }));
+                matches.extend(self.lacking(level, nodes).is_none().then(|| Match {
+                    level,
+                    name: name.clone(),
+                    told,
+                    claims,
+                }));
             }
         }
         if !unread.is_empty() {

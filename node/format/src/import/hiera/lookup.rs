@@ -16,6 +16,10 @@ use crate::yaml::UNKEPT;
 const DEPTH_MAX: usize = 32;
 /// Most bytes that the interpolations of one key may produce. A few lines of them could fill the memory.
 const WORK_BYTES_MAX: usize = 8 << 20;
+/// Bytes that an interpolation counts beside its result.
+const INTERPOLATION_BYTES: usize = 256;
+/// Most values within each other, across lookups.
+const NESTING_MAX: usize = 128;
 
 /// The claims that are decided. `None` is a value for which there is no file.
 pub(super) type Claims<'l> = BTreeMap<&'l str, Option<&'l str>>;
@@ -45,6 +49,7 @@ pub(super) struct Lookup<'l, 'a> {
     pub(super) doubts: BTreeSet<String>,
     /// The keys whose lookup is under way.
     open: Vec<String>,
+    nesting: usize,
     work_bytes: usize,
 }
 
@@ -55,7 +60,16 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         variable: &'a dyn Fn(&str) -> Option<&'a str>,
         claims: &'a Claims<'l>,
     ) -> Self {
-        Self { layers, read, variable, claims, doubts: BTreeSet::new(), open: vec![], work_bytes: 0 }
+        Self {
+            layers,
+            read,
+            variable,
+            claims,
+            doubts: BTreeSet::new(),
+            open: vec![],
+            nesting: 0,
+            work_bytes: 0,
+        }
     }
 
     /// Returns the value of a key; `None` if no layer of the node has it.
@@ -132,6 +146,16 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
 
     /// Replaces each `%{…}` in the texts and keys of a value.
     pub(super) fn interpolate(&mut self, value: &Value) -> Result<Value, Stop<'l>> {
+        if self.nesting >= NESTING_MAX {
+            return Err(format!("its lookups nest values more than {NESTING_MAX} deep").into());
+        }
+        self.nesting += 1;
+        let result = self.walk(value);
+        self.nesting -= 1;
+        result
+    }
+
+    fn walk(&mut self, value: &Value) -> Result<Value, Stop<'l>> {
         Ok(match value {
             Value::String(text) => self.text(text)?,
             Value::Array(items) => {
@@ -166,7 +190,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
                 "scope" => self.scope(&variable(argument)),
                 other => return Err(format!("Puppet knows no function {other} in a text").into()),
             };
-            self.work_bytes += value.to_string().len();
+            self.work_bytes += value.to_string().len() + INTERPOLATION_BYTES;
             if self.work_bytes > WORK_BYTES_MAX || self.open.len() >= DEPTH_MAX {
                 return Err("its interpolations run in a circle, or grow beyond 8 MiB".to_owned().into());
             }

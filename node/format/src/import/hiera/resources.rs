@@ -224,8 +224,8 @@ impl<'l> Sites<'l> {
                 .into_iter()
                 .for_each(|why| self.inexact.entry((key, why)).or_insert((&node.site, 0)).1 += 1);
         }
-        let mut labels = nodes.labels(node);
-        labels.extend(import.options.labels.clone());
+        let mut labels = import.options.labels.clone();
+        labels.extend(nodes.labels(node));
         if !by_claims.is_empty() {
             labels.insert(LIKE_LABEL.to_owned(), self.like(import, &node.site, by_claims).to_owned());
         }

@@ -1,5 +1,7 @@
 //! A sample of each format, saved in each encoding, line end and layout. All forms of a sample give the same resources.
 
+use driftless_core::testing::random::{Random, seeds};
+
 use super::*;
 
 const STORES: [[&str; 4]; 4] = [
@@ -64,6 +66,80 @@ fn each_form_of_a_document_gives_the_same_resources() {
             format!("{value:#}\n"),
         ];
         assert!(all_give_one_result(file, forms.iter().flat_map(|text| saved_as(text))) > 80);
+    }
+}
+
+#[test]
+fn a_damaged_file_gives_valid_resources_or_a_message() {
+    const PIECES: [&str; 24] = [
+        "\"",
+        "'",
+        "\n",
+        ",",
+        ";",
+        ": ",
+        "- ",
+        "%{",
+        "}",
+        "{",
+        "[",
+        "]",
+        "*",
+        "**/",
+        "&a ",
+        "*a",
+        "ö",
+        "/",
+        ".",
+        "<<: ",
+        "",
+        "%{alias('own')}",
+        "#",
+        "\t",
+    ];
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("data")).unwrap();
+    let table =
+        |rows: &[[&str; 4]]| joined(&rows.iter().map(|row| row.map(str::to_owned).to_vec()).collect(), ',');
+    let (globs, index) =
+        (HIERARCHY.replace("paths", "globs"), index(&[("1.10", "2026-01-01T00:00:00Z", DIGEST)]));
+    let options = "lookup_options: {'^o': {merge: {strategy: deep, knockout_prefix: '-'}}}\nown: [a, -b]\n";
+    let samples = [
+        ("hiera.yaml", globs.as_str()),
+        ("nodes.csv", &table(&NODES)),
+        ("data/common.yaml", COMMON),
+        ("data/shop.yaml", options),
+        ("input", &table(&STORES)),
+        ("input", &table(&MACHINES)),
+        ("input", &index),
+        ("input", KUBERNETES),
+    ];
+    let hiera = HieraOptions {
+        nodes: Some(dir.path().join("nodes.csv").display().to_string()),
+        ..HieraOptions::default()
+    };
+    let options = Options { hiera, repository: Some("https://charts.example".to_owned()), ..at_site("lab") };
+    samples.iter().for_each(|(file, text)| std::fs::write(dir.path().join(file), text).unwrap());
+    for seed in seeds(2_000) {
+        let mut random = Random::new(seed);
+        let (file, sample) = random.pick(&samples).unwrap();
+        let mut bytes = sample.as_bytes().to_vec();
+        for _ in 0..random.within(1..4) {
+            let at = random.below(bytes.len() as u64) as usize;
+            bytes.splice(
+                at..bytes.len().min(at + random.below(3) as usize),
+                random.pick(&PIECES).unwrap().bytes(),
+            );
+        }
+        std::fs::write(dir.path().join(file), &bytes).unwrap();
+        let input = dir.path().join(if *file == "input" { file } else { "hiera.yaml" });
+        for resource in
+            saved(&input, &options, Mapping::default()).into_iter().flat_map(|(_, resources)| resources)
+        {
+            let checked = driftless_core::schema::validate(resource["kind"].as_str().unwrap(), &resource);
+            assert_eq!(checked, Ok(()), "seed {seed}: {}", String::from_utf8_lossy(&bytes));
+        }
+        std::fs::write(dir.path().join(file), sample).unwrap();
     }
 }
 

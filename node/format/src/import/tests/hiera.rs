@@ -67,7 +67,7 @@ fn levels_that_the_import_cannot_read_are_named() {
     ];
     let (summary, resources) = tree(&files).unwrap();
     let places: Vec<&str> = summary.report.problems.iter().map(|problem| problem.at.as_str()).collect();
-    assert_eq!(places, ["level \"vault\"", "level \"private\"", "level \"typo\"", "mapped_paths of groups"]);
+    assert_eq!(places, ["level \"vault\"", "level \"private\"", "level \"typo\"", "variable groups"]);
     assert_eq!(resources.iter().map(name).collect::<Vec<_>>(), ["hiera-shop", "hiera-common", "web-1"]);
     assert_eq!(summary.notes, ["no level of the hierarchy reads these files: README.md"]);
     let error = tree(&[("hiera.yaml", ":backends: [yaml]\n:hierarchy:\n  - common\n")]).unwrap_err();

@@ -129,6 +129,11 @@ impl Get {
             let path = path.with_some("at", self.at.as_deref());
             let path = path.with_some("includeObject", output.wants_table().then(|| self.row_object()));
             let answer = match one {
+                Named::All(_)
+                    if *output == Output::Name && resource.namespaced && self.shown.sort_by.is_none() =>
+                {
+                    names(session, resource, path).await
+                }
                 Named::All(_) => {
                     session
                         .list_with(&path, output.wants_table(), |item| Some(self.reduced(item, output)))
@@ -154,7 +159,7 @@ impl Get {
 
     fn print(
         &self,
-        answers: Vec<(Resource, Value)>,
+        mut answers: Vec<(Resource, Value)>,
         output: &Output,
         sort_by: Option<&SortBy>,
         named: &[Named],
@@ -162,11 +167,8 @@ impl Get {
     ) -> Result<(), Failure> {
         if !output.wants_table() {
             let single = named.len() == 1;
-            if let (true, Some((_, answer))) = (single, answers.first()) {
-                return print::out_as(
-                    output,
-                    &render_answer(answer.clone(), output, sort_by, self.style(output))?,
-                );
+            if let Some((_, answer)) = answers.pop_if(|_| single) {
+                return print::out_as(output, &render_answer(answer, output, sort_by, self.style(output))?);
             }
             let mut objects: Vec<Value> =
                 answers.into_iter().flat_map(|(_, answer)| objects(answer)).collect();
@@ -243,12 +245,7 @@ impl Get {
 
     /// Drops what the output does not show of an object or a row. So a long list takes little memory.
     fn reduced(&self, mut item: Value, output: &Output) -> Value {
-        if *output == Output::Name && self.shown.sort_by.is_none() {
-            item["metadata"] = json!({"name": item["metadata"]["name"]});
-            item.as_object_mut()
-                .into_iter()
-                .for_each(|fields| fields.retain(|key, _| key != "spec" && key != "status"));
-        } else if !self.shown.show_managed_fields {
+        if !self.shown.show_managed_fields {
             let object = if output.wants_table() { item.get_mut("object") } else { Some(&mut item) };
             object.into_iter().for_each(hide_managed_fields);
         }
@@ -261,6 +258,18 @@ pub(in crate::cli::commands) fn hide_managed_fields(object: &mut Value) {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("managedFields");
     }
+}
+
+/// Lists only the names of a kind. A table has them first, and costs the node less than whole objects.
+async fn names(session: &Session, resource: Resource, path: Query) -> Result<Value, Failure> {
+    let name = |mut row: Value| Some(row["cells"][0].take());
+    let mut table = session.list_with(&path.with("includeObject", "None"), true, name).await?;
+    let names = table["rows"].as_array_mut().into_iter().flatten();
+    let items: Value = names.map(|name| json!({"metadata": {"name": name.take()}})).collect();
+    let mut list =
+        json!({"apiVersion": driftless_api::GROUP_VERSION, "kind": format!("{}List", resource.kind)});
+    list["items"] = items;
+    Ok(list)
 }
 
 async fn raw(session: &Session, path: &str) -> Result<(), Failure> {
