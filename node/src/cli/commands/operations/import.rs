@@ -7,6 +7,7 @@ mod channels;
 mod fetch;
 mod file;
 mod known;
+mod prune;
 mod send;
 
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use driftless_core::name::Kind;
-use driftless_format::import::{Format, Input, LIKE_LABEL, PROBLEMS_MAX, Summary};
+use driftless_format::import::{Format, Input, PROBLEMS_MAX, Summary};
 use driftless_format::yaml::to_yaml;
 use futures_util::{Stream, StreamExt as _};
 use serde_json::Value;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::known::Known;
 use super::send::{Job, Outcome, Sender, Sent};
-use super::{channels, fetch};
+use super::{channels, fetch, prune};
 use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::preview::Planned;
@@ -107,7 +107,7 @@ pub(in crate::cli) async fn import_file(
         progress.count(sent);
     }
     if format == Format::Hiera && !summary.is_partial {
-        progress.prune(&sender).await?;
+        prune::prune(&sender, &progress.of_hiera).await?.into_iter().for_each(|sent| progress.count(sent));
     }
     if job.dry_run.is_some() {
         print::out(&preview(&summary, &progress.first))?;
@@ -155,10 +155,7 @@ impl Progress {
             Ok::<_, Failure>((resource, sent))
         };
         let mut answers = std::pin::pin!(
-            futures_util::stream::iter(whole)
-                .chain(resources)
-                .map(|resource| send(resource))
-                .buffered(sender.job.concurrency)
+            futures_util::stream::iter(whole).chain(resources).map(&send).buffered(sender.job.concurrency)
         );
         let (mut total, mut say_at) = (0u64, Instant::now() + PROGRESS_EVERY);
         while let Some(answer) = answers.next().await {
@@ -180,12 +177,11 @@ impl Progress {
             self.first.push(resource.clone());
         }
         let Some(sent) = sent else { return self.apps.push(resource) };
+        let is_yanked = || releases.get(&name).is_some_and(|live| live.resource["spec"]["yanked"] == true);
         if format == Format::Hiera {
             self.of_hiera.insert((text(&resource["kind"]), name));
-        } else if format == Format::HelmIndex && sent.outcome != Outcome::Refused {
-            if releases.get(&name).is_none_or(|live| live.resource["spec"]["yanked"] != true) {
-                self.versions.entry(text(&spec["app"])).or_default().push(text(&spec["version"]));
-            }
+        } else if format == Format::HelmIndex && sent.outcome != Outcome::Refused && !is_yanked() {
+            self.versions.entry(text(&spec["app"])).or_default().push(text(&spec["version"]));
         }
         self.count(sent);
     }
@@ -202,52 +198,6 @@ impl Progress {
                 });
             }
         }
-    }
-
-    /// Names or deletes what an earlier import of Hiera made and this one does not. It spares the sites of other tables.
-    async fn prune(&mut self, sender: &Sender<'_>) -> Result<(), Failure> {
-        let job = sender.job;
-        let has = |kind: &str, name: &str| self.of_hiera.contains(&(kind.to_owned(), name.to_owned()));
-        let (mut outdated, mut planned) = (vec![], Planned::default());
-        for resource in [Kind::Profile, Kind::Override].map(Resource::of_kind) {
-            let known = sender.known(resource).await?;
-            for (name, live) in known
-                .names()
-                .filter(|name| !has(resource.kind, name))
-                .filter_map(|name| Some((name, known.get(name)?)))
-            {
-                let spec = &live.resource["spec"];
-                let like = spec["selector"]["matchLabels"][LIKE_LABEL].as_str();
-                let site = name.split_once('.').map(|(site, _)| site).or(like);
-                // The first release named no manager.
-                let is_older = name.contains("hiera")
-                    && spec["reason"].as_str().is_some_and(|reason| reason.starts_with("imported: "));
-                if (is_older || !live.of_hiera.is_null()) && site.is_none_or(|site| has("Site", site)) {
-                    planned.delete(resource, &job.session.namespace, name);
-                    outdated.push((resource, name.to_owned()));
-                }
-            }
-        }
-        if job.prunes {
-            planned.check(job.session, job.max_sites).await?;
-        }
-        for (resource, name) in outdated {
-            let path = job.path(resource, Some(&name)).with_parameter(job.max_sites);
-            let outcome = if job.prunes {
-                job.session.delete(&path).await.map(|_| Outcome::Deleted)
-            } else {
-                Ok(Outcome::Outdated)
-            };
-            let mut sent = Sent::of(resource, &name, outcome)?;
-            if !job.prunes {
-                sent.complaint = Some(format!(
-                    "{} still applies, and Hiera no longer gives it; --prune deletes it",
-                    resource.reported(&name)
-                ));
-            }
-            self.count(sent);
-        }
-        Ok(())
     }
 }
 
