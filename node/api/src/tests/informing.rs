@@ -293,6 +293,8 @@ async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
     };
     holds(&rig, Kind::Site, "store-new", site("store-new", "be")).await;
     let mut body = following.open(&rig).await;
+    // The list has a version of the log, which does not compare with those of the feed.
+    following.version = "0".to_owned();
     while following.sites.len() < 21 {
         following.next(&mut body).await;
     }
