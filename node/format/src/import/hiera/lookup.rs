@@ -18,8 +18,8 @@ const DEPTH_MAX: usize = 32;
 const WORK_BYTES_MAX: usize = 8 << 20;
 /// Bytes that an interpolation counts beside its result.
 const INTERPOLATION_BYTES: usize = 256;
-/// Most values within each other, across lookups.
-const NESTING_MAX: usize = 128;
+/// Most values within each other, across lookups. A resource must stay below the 128 levels that serde_json reads.
+const NESTING_MAX: usize = 96;
 
 /// The claims that are decided. `None` is a value for which there is no file.
 pub(super) type Claims<'l> = BTreeMap<&'l str, Option<&'l str>>;

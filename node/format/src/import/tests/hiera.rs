@@ -24,6 +24,7 @@ fn secrets_and_values_that_puppet_refuses_are_named_and_reach_no_resource() {
     let laughs: String = (0..9)
         .map(|at| format!("l{at}: \"{}\"\n", format!("%{{lookup('l{}')}}", at + 1).repeat(9)))
         .collect();
+    let nested = |inner: &str| format!("{}{inner}{}", "{a: ".repeat(62), "}".repeat(62));
     for (common, says) in [
         ("k: ENC[PKCS7,SECRET]", "encrypted"),
         ("k: {user: ann, password: 'ENC[GPG,SECRET]'}", "encrypted"),
@@ -34,6 +35,7 @@ fn secrets_and_values_that_puppet_refuses_are_named_and_reach_no_resource() {
         ("k: {$delete: SECRET}", "marker"),
         ("k: 2026-01-31", "date"),
         ("k: {on: SECRET}", "unquoted key on"),
+        (&format!("k: {}\nb: {}", nested("\"%{alias('b')}\""), nested("1")), "96 deep"),
         ("k: .inf", "JSON"),
         ("k: 9007199254740993", "2^53"),
         ("k: \"%{lookup('k')}\"", "circle"),
