@@ -1,6 +1,7 @@
 //! Rights and credentials.
 
 mod people;
+mod revoked;
 mod rights;
 mod roles;
 mod strangers;

@@ -33,8 +33,8 @@ use driftless_core::replica::Replica;
 use driftless_core::store::Store;
 use driftless_fleet::hub_answers::{Deliveries, Told};
 use driftless_identity::quota::Shares;
-use driftless_identity::{AccessError, NodeIdentity};
-use driftless_sync::bundle::Holdings;
+use driftless_identity::{AccessError, NodeIdentity, PeerIdentity};
+use driftless_sync::bundle::{Holdings, Record};
 use driftless_sync::proto::{EventPlace, SiteReach};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch as signal};
@@ -198,6 +198,16 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the node's keys and certificates. By default, there are none.
     fn identity(&self) -> Option<Arc<NodeIdentity>> {
         None
+    }
+
+    /// Returns whether the node that made a bundle was revoked. By default, only the importer checks that.
+    fn refuses_bundle_of(&self, _maker: PeerIdentity) -> Pending<'_, Result<bool, Stopping>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
+    /// Returns further records for a snapshot of the node. By default, there are none.
+    fn snapshot_records(&self, _with_keys: bool) -> Pending<'_, Result<Vec<Record>, StatusError>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     /// Returns the events that peers acknowledged: those of a site's nodes, or of hubs for `None`. By

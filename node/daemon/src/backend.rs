@@ -14,8 +14,8 @@ use driftless_fleet::held::Held;
 use driftless_fleet::hub_answers::{Deliveries, HubName, Told};
 use driftless_fleet::{clock, own_revocation};
 use driftless_identity::caller::Local;
-use driftless_identity::{AccessError, NodeIdentity};
-use driftless_sync::bundle::Holdings;
+use driftless_identity::{AccessError, NodeIdentity, PeerIdentity};
+use driftless_sync::bundle::{Holdings, Record};
 use driftless_sync::proto::{CutTarget, EventPlace, PeerInfo, SiteReach};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -141,6 +141,14 @@ impl Backend for Runtime {
 
     fn identity(&self) -> Option<Arc<NodeIdentity>> {
         Some(self.identity())
+    }
+
+    fn refuses_bundle_of(&self, maker: PeerIdentity) -> Pending<'_, Result<bool, Stopping>> {
+        Box::pin(self.refuses_bundle_of(maker))
+    }
+
+    fn snapshot_records(&self, with_keys: bool) -> Pending<'_, Result<Vec<Record>, StatusError>> {
+        Box::pin(self.snapshot_records(with_keys))
     }
 
     fn acknowledged(&self, site: Option<Scope>) -> Pending<'_, Result<Vec<(Author, Holdings)>, Stopping>> {

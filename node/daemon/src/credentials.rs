@@ -2,9 +2,13 @@
 //!
 //! The node derives them from the fleet's documents after each change, and checks them at every request. So a
 //! revocation applies as soon as the node holds it. Until then, the node accepts the credential.
+//!
+//! Every check has to work from the scope `fleet` alone, because an edge replicates nothing of other sites. Hubs
+//! copy revocations that follow from a site's own scope into their status: see [`implied_revocations`].
 
 pub(crate) mod access_tokens;
 pub(crate) mod hub_status;
+pub(crate) mod implied_revocations;
 pub(crate) mod join_tokens;
 pub(crate) mod people;
 
@@ -12,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use driftless_api::http::server::Holder;
-use driftless_api::{Caller, Shown, Voucher};
+use driftless_api::{Caller, Shown, Stopping, Voucher};
 use driftless_core::authority::{Authority, Enrolment};
 use driftless_core::ids::{Author, FleetId};
 use driftless_core::name::Kind;
@@ -20,14 +24,17 @@ use driftless_core::replica::View;
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
 use driftless_fleet::held::Held;
+use driftless_identity::caller::namespace_of_role;
 use driftless_identity::{
     AccessError, AccessToken, Issued, NodeIdentity, NodeKind, PeerIdentity, Principal, TokenId,
+    operator_node_key,
 };
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
 use super::Runtime;
 use super::authority::revoke;
+use super::credentials::implied_revocations::key_prefix;
 use super::credentials::people::Row;
 
 /// The state of all credentials, according to the fleet's documents.
@@ -37,9 +44,13 @@ pub(crate) struct Credentials {
     hubs: BTreeMap<Author, String>,
     /// Revoked keys, and whether credentials that they signed are refused too.
     revoked: BTreeMap<Author, bool>,
-    /// Sites with a revoked node, and the time of the revocation, in Unix seconds. The local operator's key
-    /// lay beside the node's.
-    sites: BTreeMap<(String, String), u64>,
+    /// Prefixes of the node keys that hubs list as [implied revocations](implied_revocations).
+    implied: BTreeSet<String>,
+    /// Time of the last revocation of a site's node, in Unix seconds, by [`site_tag`]. It ends the older
+    /// certificates of the site's local operators, unless they name a valid node key.
+    sites: BTreeMap<String, u64>,
+    /// Time of the last revocation of a hub, in Unix seconds.
+    hub_revoked_at: u64,
     /// Access tokens that were revoked.
     withdrawn: BTreeSet<TokenId>,
     /// People whose access was revoked, by the hash of their names. Credentials issued up to this time are
@@ -55,19 +66,30 @@ impl Credentials {
     /// Reads the replica. Once a key was revoked, it looks at each enrolled one.
     pub(crate) fn of(replica: &Held) -> Result<Self, StoreError> {
         let authority = replica.authority();
-        let mut revoked = BTreeMap::new();
-        let mut sites = BTreeMap::new();
+        let mut credentials = Self { fleet: replica.fleet(), ..Self::default() };
+        credentials.read_revocations(replica)?;
+        let is_hub = |key: &Author| authority.counted(key).any(|what| matches!(what, Enrolment::Hub { .. }));
+        let hubs = authority.hubs().map(|(key, name)| (*key, name.to_owned()));
+        credentials.hubs = hubs.filter(|(key, _)| is_hub(key) && !credentials.refuses_issuer(key)).collect();
+        for status in readable(replica, Kind::HubStatus)? {
+            credentials.read_hub_status(replica, &status)?;
+        }
+        Ok(credentials)
+    }
+
+    fn read_revocations(&mut self, replica: &Held) -> Result<(), StoreError> {
+        let authority = replica.authority();
         for view in readable(replica, Kind::Revocation)? {
             let spec = &view.resource["spec"];
             let key = spec["key"].as_str().and_then(|key| key.parse().ok());
             let Some(key) = key.filter(|key| authority.is_revoked(key)) else { continue };
             let is_lost = spec["issuedStands"] != true;
-            *revoked.entry(key).or_default() |= is_lost;
-            for enrolment in authority.enrolments(&key).filter(|_| is_lost) {
-                if let Enrolment::Site { namespace, site, .. } = enrolment {
-                    let last: &mut u64 = sites.entry((namespace.clone(), site.clone())).or_default();
-                    *last = revoke::revoked_at(view.document.name()).max(*last);
-                }
+            *self.revoked.entry(key).or_default() |= is_lost;
+            let revoked_at = revoke::revoked_at(view.document.name());
+            match revoke::revoked_site(&view.resource) {
+                Some(site) if is_lost => self.revoke_site(site_tag(&self.fleet, site), revoked_at),
+                Some(_) => {}
+                None => self.hub_revoked_at = revoked_at.max(self.hub_revoked_at),
             }
         }
         // The authority knows of a revocation even if its document is damaged. A key whose enrolment no
@@ -75,27 +97,36 @@ impl Credentials {
         let is_nobody = |key: &Author| authority.is_revoked(key) || authority.is_disowned(key);
         if authority.has_revocations() {
             for (key, _) in authority.enrolled().filter(|(key, _)| is_nobody(key)) {
-                revoked.entry(*key).or_insert(true);
+                self.revoked.entry(*key).or_insert(true);
             }
-            sites.extend(without_nodes(authority).map(|site| (site, u64::MAX)));
+            for (namespace, site) in without_nodes(authority) {
+                self.revoke_site(site_tag(&self.fleet, (&namespace, &site)), u64::MAX);
+            }
         }
-        let is_hub = |key: &Author| authority.counted(key).any(|what| matches!(what, Enrolment::Hub { .. }));
-        let hubs = authority.hubs().map(|(key, name)| (*key, name.to_owned()));
-        let hubs = hubs.filter(|(key, _)| is_hub(key) && revoked.get(key) != Some(&true)).collect();
-        let statuses = readable(replica, Kind::HubStatus)?;
-        let ids = statuses.iter().flat_map(|view| withdrawn_in(&view.resource)).map(|(id, _)| id);
-        let mut people: BTreeMap<String, u64> = BTreeMap::new();
-        for (tag, until) in statuses.iter().flat_map(|view| hub_status::ended_in(&view.resource)) {
-            let known = people.entry(tag).or_default();
+        Ok(())
+    }
+
+    fn read_hub_status(&mut self, replica: &Held, status: &View) -> Result<(), StoreError> {
+        self.withdrawn.extend(withdrawn_in(&status.resource).map(|(id, _)| id));
+        for (tag, until) in hub_status::ended_in(&status.resource) {
+            let known = self.people.entry(tag).or_default();
             *known = until.max(*known);
         }
-        let mut listed_at = 0;
-        for status in &statuses {
-            listed_at =
-                replica.state(&status.document)?.map_or(0, |state| state.latest_ms() / 1_000).max(listed_at);
+        // The other hubs derive these entries themselves, so those of a revoked hub are not needed.
+        if self.hubs.values().any(|hub| hub == status.document.name()) {
+            for (key, revocation) in implied_revocations::listed_in(&status.resource) {
+                self.implied.insert(key);
+                self.revoke_site(revocation.site_tag, revocation.revoked_at);
+            }
         }
-        let fleet = replica.fleet();
-        Ok(Self { hubs, revoked, sites, withdrawn: ids.collect(), people, listed_at, fleet })
+        let written_at = replica.state(&status.document)?.map_or(0, |state| state.latest_ms() / 1_000);
+        self.listed_at = written_at.max(self.listed_at);
+        Ok(())
+    }
+
+    fn revoke_site(&mut self, tag: String, revoked_at: u64) {
+        let last = self.sites.entry(tag).or_default();
+        *last = revoked_at.max(*last);
     }
 
     /// Checks that a trusted hub signed the token, and that it was not revoked.
@@ -111,16 +142,19 @@ impl Credentials {
 
     /// Returns whether an operator revoked a credential of a person or a program.
     pub(crate) fn has_ended(&self, id: &TokenId, credential: &Issued) -> bool {
-        self.withdrawn.contains(id) || credential.issued.unwrap_or(1) <= self.ended_until(&credential.user)
+        self.withdrawn.contains(id)
+            || credential.issued.unwrap_or(1) <= self.ended_until(&credential.user, &credential.roles)
     }
 
-    /// Returns the time up to which credentials of a holder are refused, in Unix seconds; 0 if none are.
-    pub(crate) fn ended_until(&self, name: &str) -> u64 {
+    /// Returns the time up to which credentials with this name and these roles are refused, in Unix seconds;
+    /// 0 if none are.
+    pub(crate) fn ended_until(&self, name: &str, roles: &[String]) -> u64 {
         if self.people.is_empty() {
-            0
-        } else {
-            self.people.get(&people::tag(&self.fleet, name)).copied().unwrap_or_default()
+            return 0;
         }
+        let by_role = roles.iter().map(|role| people::role_tag(&self.fleet, name, namespace_of_role(role)));
+        let tags = by_role.chain([people::tag(&self.fleet, name)]);
+        tags.filter_map(|tag| self.people.get(&tag).copied()).max().unwrap_or_default()
     }
 
     /// Returns whether a remembered credential is still valid.
@@ -134,19 +168,45 @@ impl Credentials {
         self.revoked.get(issuer) == Some(&true)
     }
 
-    /// Returns whether the holder of a certificate is refused.
-    pub(crate) fn refuses(&self, peer: &PeerIdentity) -> bool {
-        let was_lost = match &peer.principal {
-            Principal::SiteOperator { namespace, site, .. } => {
-                let revoked_at = self.sites.get(&(namespace.clone(), site.clone()));
-                revoked_at.is_some_and(|revoked_at| peer.issued_at() <= *revoked_at)
-            }
-            _ => peer.issued().is_some_and(|(id, issued)| {
-                self.has_ended(&id, &issued) || peer.not_after < self.listed_at.min(now_seconds())
-            }),
-        };
-        was_lost || self.revoked.contains_key(&peer.key) || self.refuses_issuer(&peer.issuer_key)
+    /// Returns whether a node's certificate no longer proves its membership. A peer then needs a valid
+    /// enrolment in this replica.
+    pub(crate) fn distrusts_node(&self, key: &Author, issuer: &Author) -> bool {
+        self.refuses_issuer(issuer) || self.is_implied(key)
     }
+
+    /// Returns whether the holder of a certificate is refused. `node_key` is its [`operator_node_key`].
+    pub(crate) fn refuses(&self, peer: &PeerIdentity, node_key: Option<Author>) -> bool {
+        let is_revoked = match &peer.principal {
+            Principal::SiteOperator { namespace, site, .. } => {
+                let revoked_at = self.sites.get(&site_tag(&self.fleet, (namespace, site)));
+                let predates_revocation = revoked_at.is_some_and(|at| peer.issued_at() <= *at);
+                // A key that `rekey` retired ends the certificate only with a later revocation at its site.
+                node_key.map_or(predates_revocation, |key| {
+                    self.is_implied(&key)
+                        || self.revoked.get(&key).is_some_and(|is_lost| *is_lost || predates_revocation)
+                })
+            }
+            Principal::Node { .. } => self.is_implied(&peer.key),
+            Principal::Hub { .. } | Principal::User { .. } => peer
+                .issued()
+                .is_some_and(|(id, issued)| self.has_ended(&id, &issued) || self.is_outdated(peer)),
+        };
+        is_revoked || self.revoked.contains_key(&peer.key) || self.refuses_issuer(&peer.issuer_key)
+    }
+
+    /// Returns whether a certificate expired so early that hubs may have stopped listing its revocation.
+    fn is_outdated(&self, peer: &PeerIdentity) -> bool {
+        peer.not_after < self.listed_at.min(now_seconds())
+    }
+
+    fn is_implied(&self, key: &Author) -> bool {
+        !self.implied.is_empty() && self.implied.contains(&key_prefix(key))
+    }
+}
+
+/// Returns the hash that stands for a site in documents that every site replicates.
+fn site_tag(fleet: &FleetId, (namespace, site): (&str, &str)) -> String {
+    people::tag(fleet, &format!("{namespace}/{site}"))
 }
 
 /// Returns sites whose nodes were all revoked, as after decommissioning. Such a site has no valid local
@@ -205,17 +265,35 @@ impl Runtime {
     /// each request.
     pub(crate) fn holder_of_certificate(&self, chain: &[CertificateDer<'_>]) -> Option<Holder> {
         let peer = PeerIdentity::from_connection_certs(&self.identity().fleet, chain).ok()?;
+        let node_key = chain.first().and_then(operator_node_key);
+        let caller = Caller::from(&peer).at(self.local());
+        let is_of_other_site = caller.site.is_some() && caller.site != self.local().site;
         let runtime = self.clone();
         // The node always accepts its own local operator, whose key never left the node. The certificate's
         // issuer does not matter.
         Some(Arc::new(move || {
             let own = runtime.identity();
-            let is_good = is_own(&own, &peer) || !runtime.credentials().refuses(&peer);
+            let credentials = runtime.credentials();
+            let is_refused =
+                credentials.refuses(&peer, node_key) || (is_of_other_site && credentials.is_outdated(&peer));
+            let is_good = is_own(&own, &peer) || !is_refused;
             if let Some((id, issued)) = peer.issued().filter(|_| is_good && !is_own(&own, &peer)) {
                 runtime.people().used(id, || Row::new(issued, peer.issuer.clone(), &peer.issuer_key));
             }
-            is_good.then(|| Caller::from(&peer).at(runtime.local()))
+            is_good.then(|| caller.clone())
         }))
+    }
+
+    /// Returns whether the node that made a bundle was revoked, by the rule that applies to sessions.
+    pub(crate) async fn refuses_bundle_of(&self, maker: PeerIdentity) -> Result<bool, Stopping> {
+        let is_distrusted = self.credentials().distrusts_node(&maker.key, &maker.issuer_key);
+        let is_refused = self.owner.read_async(move |node| {
+            let authority = node.replica.authority();
+            authority.is_revoked(&maker.key)
+                || authority.is_disowned(&maker.key)
+                || (is_distrusted && authority.counted(&maker.key).next().is_none())
+        });
+        is_refused.await.map_err(|_| Stopping)
     }
 
     /// Returns the party that vouches for a credential.

@@ -16,6 +16,9 @@ pub const API_PORT: u16 = 7421;
 /// Default time within which the whole store is read back.
 pub const SCRUB_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Region of a hub that creates a fleet and is given none.
+pub(crate) const DEFAULT_REGION: &str = "default";
+
 /// Options of a hub.
 #[derive(Debug, Clone)]
 pub struct HubOptions {
@@ -26,11 +29,12 @@ pub struct HubOptions {
     pub store: Option<StoreEngine>,
     /// Name of the hub, for the first start; the default is the host's name.
     pub name: Option<String>,
-    /// Region that the hub serves, for the first start.
+    /// Region that the hub serves, for the first start. With a token, it must be the token's or `default`.
     pub region: String,
     /// Address for QUIC; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Addresses (`host:port`) by which others reach the hub; the default is the listening address.
+    /// Addresses (`host:port`) by which others reach the hub. The default is the addresses that an earlier start
+    /// was given, or else the listening address. The single entry `auto` returns to the listening address.
     pub advertise: Vec<String>,
     /// Address of the API; port 0 takes a free one.
     pub api: SocketAddr,
@@ -54,7 +58,7 @@ impl HubOptions {
             data_dir: data_dir.into(),
             store: None,
             name: None,
-            region: "default".to_owned(),
+            region: DEFAULT_REGION.to_owned(),
             listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, QUIC_PORT)),
             advertise: vec![],
             api: SocketAddr::from((Ipv4Addr::LOCALHOST, API_PORT)),

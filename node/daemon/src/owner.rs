@@ -69,8 +69,8 @@ const TOLD: u32 = 9;
 /// Connection to one peer.
 struct Link {
     queue: mpsc::Sender<Outgoing>,
-    /// Key that signed the peer's certificate.
-    issuer: Option<Author>,
+    /// The peer's key, and the key that signed its certificate.
+    certified: Option<(Author, Author)>,
     /// Time at which the peer was last heard, if the transport reports it.
     pulse: Option<Arc<Pulse>>,
 }
@@ -132,7 +132,7 @@ impl Node {
     pub fn connected(&mut self, peer: PeerInfo, link: mpsc::Sender<Outgoing>) -> SessionId {
         let session = SessionId(self.next_session);
         self.next_session += 1;
-        self.links.insert(session, Link { queue: link, issuer: None, pulse: None });
+        self.links.insert(session, Link { queue: link, certified: None, pulse: None });
         self.handle(Input::Connected { session, peer });
         session
     }
@@ -151,13 +151,14 @@ impl Node {
             return Err(outcast());
         }
         let now_ms = self.now_ms();
-        let is_vouched = !self.credentials.borrow().refuses_issuer(&issuer);
+        let key = peer.key;
+        let is_vouched = !self.credentials.borrow().distrusts_node(&key, &issuer);
         if let Some(reason) = self.engine.refusal(now_ms, &peer, is_vouched, &self.replica) {
             return Err(reason);
         }
         let session = self.connected(peer, link);
         if let Some(link) = self.links.get_mut(&session) {
-            (link.issuer, link.pulse) = (Some(issuer), Some(pulse));
+            (link.certified, link.pulse) = (Some((key, issuer)), Some(pulse));
         }
         Ok(session)
     }
@@ -420,7 +421,7 @@ impl Node {
     fn renew_credentials(&mut self) -> Result<(), StoreError> {
         let credentials = Credentials::of(&self.replica)?;
         for (session, link) in &self.links {
-            if link.issuer.is_some_and(|issuer| credentials.refuses_issuer(&issuer)) {
+            if link.certified.is_some_and(|(key, issuer)| credentials.distrusts_node(&key, &issuer)) {
                 self.engine.end_unvouched(*session, &self.replica, &mut self.outputs);
             }
         }

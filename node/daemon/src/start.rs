@@ -3,7 +3,9 @@
 mod addresses;
 mod description;
 mod extras;
+pub(crate) mod fixed_settings;
 pub(crate) mod restore;
+mod snapshot_records;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU64;
@@ -34,7 +36,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::credentials::people;
+use super::credentials::{implied_revocations, people};
 use super::enrolment::exchange::{self, JoinFailure};
 use super::enrolment::renewal::{self, Renewals};
 use super::enrolment::time::Time;
@@ -50,9 +52,10 @@ use super::runtime::{Active, Runtime, Shared};
 use crate::edge;
 use crate::options::api_url;
 
-use addresses::{advertised, bind, host_name, host_of, local_address};
+use addresses::{Advertise, bind, host_name, hosts_of, local_address};
 pub use extras::Extras;
 use extras::Keeping;
+use fixed_settings::{FixedSettings, StartCheck};
 
 /// Directory of the store within the data directory.
 const STORE_DIR: &str = "store";
@@ -130,7 +133,7 @@ pub enum DaemonError {
     /// The system has no randomness.
     #[error("the system gives no random numbers: {0}")]
     Random(#[from] getrandom::Error),
-    /// The node stopped by itself.
+    /// The node stopped by itself, or refused one of its settings.
     #[error("the node stopped: {0}")]
     Stopped(String),
 }
@@ -213,12 +216,9 @@ pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemo
     let store = open_store(&options.data_dir, options.store, None)?;
     let has_store = holds_something(&store)?;
     let socket = bind(options.listen)?;
-    let advertised = if options.advertise.is_empty() {
-        vec![advertised(local_address(&socket, options.listen)?).to_string()]
-    } else {
-        options.advertise.clone()
-    };
-    let identity = hub_identity(&options, &advertised, has_store).await?;
+    let advertise = Advertise::new(&options.advertise, local_address(&socket, options.listen)?)?;
+    let fixed = FixedSettings::of_hub(&options, &extras);
+    let (identity, check) = hub_identity(&options, &fixed, &advertise, has_store).await?;
     let Role::Hub { name, region } = identity.role.clone() else {
         return Err(DaemonError::OtherRole { dir: options.data_dir, found: "edge" });
     };
@@ -228,7 +228,8 @@ pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemo
         kind,
         interest: Interest::All,
         rate_limit: options.rate_limit,
-        advertised,
+        check,
+        advertise: Some(advertise.clone()),
         site: None,
         active: None,
         cluster: None,
@@ -240,7 +241,9 @@ pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemo
     let runtime = daemon.runtime.clone();
     daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), vec![]));
     daemon.tasks.spawn(links::keep_hub_links(runtime.clone()));
-    daemon.tasks.spawn(description::describe_hub(runtime, name));
+    daemon.tasks.spawn(former_keys::retire_former_keys(runtime.clone(), vec![]));
+    daemon.tasks.spawn(implied_revocations::publish(runtime.clone()));
+    daemon.tasks.spawn(description::describe_hub(runtime, name, advertise));
     Ok(daemon)
 }
 
@@ -253,7 +256,7 @@ pub async fn start_edge(options: EdgeOptions) -> Result<Daemon, DaemonError> {
 pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, options.render.as_deref())?;
     let socket = bind(options.listen)?;
-    let identity = edge_identity(&options).await?;
+    let (identity, check) = edge_identity(&options, &FixedSettings::of_edge(&options, &extras)).await?;
     let Role::Edge { namespace, site, node, .. } = identity.role.clone() else {
         return Err(DaemonError::OtherRole { dir: options.data_dir, found: "hub" });
     };
@@ -275,7 +278,8 @@ pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Dae
         kind,
         interest: Interest::Scopes(scopes.into()),
         rate_limit: options.rate_limit,
-        advertised: vec![],
+        check,
+        advertise: None,
         site: Some((namespace, site)),
         active: Some(active),
         cluster: Some(Arc::clone(&applier.line)),
@@ -289,6 +293,7 @@ pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Dae
     applier.restore(&runtime).await.map_err(|stopping| DaemonError::Stopped(stopping.to_string()))?;
     daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), options.hubs.clone()));
     daemon.tasks.spawn(renewal::follow_addresses(runtime.clone(), options.hubs.clone()));
+    daemon.tasks.spawn(former_keys::retire_former_keys(runtime.clone(), options.hubs.clone()));
     daemon.tasks.spawn(links::keep_edge_links(runtime.clone(), options.hubs, options.peers));
     daemon.applier = Some(ending);
     daemon.tasks.spawn(edge::run(runtime, applier, inventory));
@@ -321,14 +326,15 @@ fn is_within(path: &Path, directory: &Path) -> bool {
 /// create a new fleet.
 async fn hub_identity(
     options: &HubOptions,
-    advertised: &[String],
+    fixed: &FixedSettings<'_>,
+    advertise: &Advertise,
     has_store: bool,
-) -> Result<NodeIdentity, DaemonError> {
+) -> Result<(NodeIdentity, StartCheck), DaemonError> {
     let dir = &options.data_dir;
-    let hosts: Vec<String> = advertised.iter().filter_map(|address| host_of(address)).collect();
+    let hosts = hosts_of(&advertise.addresses(None));
     driftless_identity::settle(dir)?;
     if NodeIdentity::exists(dir) {
-        return Ok(renewal::with_hosts(NodeIdentity::load(dir)?, &hosts, dir)?);
+        return Ok(fixed.compare(NodeIdentity::load(dir)?));
     }
     let name = options.name.clone().unwrap_or_else(host_name);
     let Some(text) = &options.join else {
@@ -337,10 +343,11 @@ async fn hub_identity(
         }
         let identity = NodeIdentity::create_fleet(dir, &name, &options.region, &hosts, now_seconds())?;
         tracing::info!(fleet = %identity.fleet, hub = name, "a fleet was created");
-        return Ok(identity);
+        return Ok((identity, StartCheck::First));
     };
     let token = Token::parse(text)?;
-    Ok(exchange::join(JoiningNode::begin(dir)?, &token, &[], &name, None, &hosts).await?)
+    fixed.check_token(&token)?;
+    Ok((exchange::join(JoiningNode::begin(dir)?, &token, &[], &name, None, &hosts).await?, StartCheck::First))
 }
 
 fn holds_something(store: &impl Store) -> Result<bool, StoreError> {
@@ -352,21 +359,26 @@ fn holds_something(store: &impl Store) -> Result<bool, StoreError> {
     Ok(found)
 }
 
-async fn edge_identity(options: &EdgeOptions) -> Result<NodeIdentity, DaemonError> {
+async fn edge_identity(
+    options: &EdgeOptions,
+    fixed: &FixedSettings<'_>,
+) -> Result<(NodeIdentity, StartCheck), DaemonError> {
     let dir = &options.data_dir;
     driftless_identity::settle(dir)?;
     if NodeIdentity::exists(dir) {
-        return Ok(NodeIdentity::load(dir)?);
+        return Ok(fixed.compare(NodeIdentity::load(dir)?));
     }
     let Some(text) = &options.join else { return Err(DaemonError::NotJoined(dir.clone())) };
     let token = Token::parse(text)?;
+    fixed.check_token(&token)?;
     let named = match &token.spec().purpose {
         TokenPurpose::Edge { site: SitePattern::Named(site), .. } => Some(site.clone()),
         _ => None,
     };
     let site = options.site.clone().or(named);
     let node = options.node.clone().unwrap_or_else(host_name);
-    Ok(exchange::join(JoiningNode::begin(dir)?, &token, &options.hubs, &node, site.as_deref(), &[]).await?)
+    let joined = exchange::join(JoiningNode::begin(dir)?, &token, &options.hubs, &node, site.as_deref(), &[]);
+    Ok((joined.await?, StartCheck::First))
 }
 
 /// Parts of a start that differ between the roles.
@@ -375,7 +387,8 @@ struct Start {
     kind: PeerKind,
     interest: Interest,
     rate_limit: Option<NonZeroU64>,
-    advertised: Vec<String>,
+    check: StartCheck,
+    advertise: Option<Advertise>,
     site: Option<(String, String)>,
     active: Option<Active>,
     cluster: Option<Arc<driftless_api::ClusterLine>>,
@@ -386,7 +399,7 @@ struct Start {
 
 impl Start {
     async fn run(
-        self,
+        mut self,
         store: DiskStore,
         socket: UdpSocket,
         api: SocketAddr,
@@ -411,7 +424,7 @@ impl Start {
         let dead_within = quic::Pulse::silence_max(self.ping_every) + TWINS_AFTER;
         engine.limits.twins_ms = u64::try_from(dead_within.as_millis()).unwrap_or(u64::MAX);
         let scrub_within = self.scrub_within;
-        let dir = store.dir().to_owned();
+        let (dir, store_engine) = (store.dir().to_owned(), store.engine());
         let (handle, owner) = Handle::spawn("driftless-owner", move || -> Result<Node, OpenError> {
             let mut replica = Replica::open(Box::new(store) as Box<dyn Store>, config)?;
             if let Some((key, boot)) = further {
@@ -422,6 +435,14 @@ impl Start {
             node.look_at_room();
             Ok(node)
         })?;
+        let (check, advertise, name) = (self.check, self.advertise, self.identity.display_name());
+        let advertised = handle.write_async(move |node| -> Result<_, DaemonError> {
+            check.enforce(&mut node.replica, store_engine)?;
+            let remembered = description::remembered_addresses(&node.replica, &name);
+            Ok(advertise.map(|advertise| advertise.addresses(remembered)).unwrap_or_default())
+        });
+        let advertised = advertised.await.map_err(|stopped| DaemonError::Stopped(stopped.to_string()))??;
+        self.identity = renewal::with_hosts(self.identity, &hosts_of(&advertised), data_dir)?;
         if let (Some(_), Role::Hub { name, region }) = (&self.identity.authority, &self.identity.role) {
             let resource = hub_resource(name, region, &self.identity.author());
             let by = self.identity.principal().to_string();
@@ -471,7 +492,7 @@ impl Start {
             endpoint,
             accepting: RwLock::new(accepting),
             local,
-            advertised: self.advertised,
+            advertised,
             ping_every: self.ping_every,
             api,
             api_tls,
@@ -516,9 +537,8 @@ impl Start {
             tasks.spawn(override_expiry::watch(runtime.clone()));
             tasks.spawn(served.coordinate_rollouts(runtime.identity().principal().to_string()));
             tasks.spawn(deletion::watch(runtime.clone()));
-            tasks.spawn(people::watch(runtime.clone(), data_dir.to_owned()));
+            tasks.spawn(people::watch(runtime.clone()));
         }
-        tasks.spawn(former_keys::retire_former_keys(runtime.clone()));
         Ok(Daemon { runtime, quic, stop, api, tasks, applier: None, owner })
     }
 }

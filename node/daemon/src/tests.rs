@@ -4,6 +4,7 @@ mod causes;
 pub(crate) mod encodings;
 mod entries;
 mod metrics;
+mod older_releases;
 mod revocation;
 mod sessions;
 

@@ -9,6 +9,8 @@
 //! The rule of each route asks these questions. They are checks of the API, made now, on this node. The
 //! replica decides from signed events alone which events take effect in the fleet.
 
+use std::collections::BTreeSet;
+
 use driftless_core::ids::FleetId;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_sync::proto::PeerKind;
@@ -56,6 +58,11 @@ impl Right {
     }
 }
 
+/// Returns the namespace to which a role is limited, as in `viewer@acme`, or `None` for a fleet-wide role.
+pub fn namespace_of_role(role: &str) -> Option<&str> {
+    role.split_once('@').map(|(_, namespace)| namespace)
+}
+
 /// Credential that a caller presents.
 #[derive(Debug, Clone, Copy)]
 pub enum Shown<'a> {
@@ -94,6 +101,14 @@ impl Caller {
             }
         }
         self
+    }
+
+    /// Returns the key under which per-caller limits count this caller: its name and the namespaces of its
+    /// roles. Two namespaces can each have a user of one name, and must not use up each other's limits.
+    pub fn quota_key(&self) -> String {
+        let namespaces: BTreeSet<&str> =
+            self.roles.iter().filter_map(|role| namespace_of_role(role)).collect();
+        namespaces.into_iter().fold(self.name.clone(), |key, namespace| format!("{key}@{namespace}"))
     }
 
     /// Checks that a role gives the right, everywhere or in the given namespace. The error gives the reason.

@@ -91,6 +91,9 @@ pub(crate) struct Leaf<'a> {
     pub(crate) hosts: &'a [String],
     /// Roles of an operator, stored as the subject's organisation.
     pub(crate) roles: &'a [String],
+    /// For a site's local operator, the key of the node that stores the credential. It is the subject's
+    /// organisational unit, in hex.
+    pub(crate) node_key: Option<Author>,
 }
 
 /// A hub's right to sign leaves: its name and its node key.
@@ -197,6 +200,9 @@ fn leaf_params(fleet: &FleetId, leaf: &Leaf<'_>, now: u64) -> Result<Certificate
     if !leaf.roles.is_empty() {
         let roles: Vec<_> = leaf.roles.iter().map(|role| checked_role(role)).collect::<Result<_, _>>()?;
         params.distinguished_name.push(DnType::OrganizationName, roles.join(","));
+    }
+    if let Some(node_key) = leaf.node_key {
+        params.distinguished_name.push(DnType::OrganizationalUnitName, node_key.to_string());
     }
     if leaf.principal.is_node() {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);

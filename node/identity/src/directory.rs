@@ -17,7 +17,7 @@ const VERSION: u32 = 1;
 const IDENTITY: &str = "identity.json";
 const NODE_KEY: &str = "node.key";
 const NODE_CHAIN: &str = "node.pem";
-const API_CHAIN: &str = "api.pem";
+pub(crate) const API_CHAIN: &str = "api.pem";
 const OPERATOR_KEY: &str = "operator.key";
 const OPERATOR_CHAIN: &str = "operator.pem";
 const ROOT: &str = "root.pem";
@@ -163,8 +163,8 @@ impl Directory {
 
     /// Writes files that [`Directory::contents`] returned, in any order.
     pub(crate) fn restore(&self, files: &[(String, Vec<u8>)]) -> Result<NodeIdentity, IdentityError> {
-        const NAMES: [&str; 7] =
-            [AUTHORITY_KEY, NODE_KEY, OPERATOR_KEY, ROOT, OPERATOR_CHAIN, NODE_CHAIN, IDENTITY];
+        const NAMES: [&str; 8] =
+            [AUTHORITY_KEY, NODE_KEY, OPERATOR_KEY, ROOT, OPERATOR_CHAIN, NODE_CHAIN, API_CHAIN, IDENTITY];
         for name in NAMES {
             let given = files.iter().find(|(given, _)| given == name);
             given.map_or(Ok(()), |(_, content)| self.write(name, content))?;

@@ -51,7 +51,7 @@ pub use self::authority::key_file::AuthorityError;
 pub use self::authority::offline_signing::{SIGNED_TOGETHER_MAX, SignedAnswer, SigningError, SigningRequest};
 pub use self::certificate::api::ApiCertificate;
 pub use self::certificate::issued::{Issued, leave_note, notes};
-pub use self::certificate::peer::{PeerIdentity, PeerIdentityError, is_edge};
+pub use self::certificate::peer::{PeerIdentity, PeerIdentityError, is_edge, operator_node_key};
 pub use self::certificate::pem::{ParsePemError, decode_certificates, encode_certificates};
 pub use self::certificate::{IssueError, IssuingHub, LEAF_LIFETIME};
 pub use self::directory::IdentityError;
@@ -79,7 +79,7 @@ pub use self::tls::{
 pub use self::token::access::{ACCESS_PREFIX, ACCESS_SECONDS_MAX, AccessError, AccessToken, NodeKind};
 pub use self::token::join::{
     MintError, ParseTokenError, ParseTokenIdError, SitePattern, Token, TokenError, TokenId, TokenPurpose,
-    TokenRecord, TokenRecordError, TokenSpec,
+    TokenRecord, TokenRecordError, TokenSpec, is_address,
 };
 
 /// The role of the local operator of every node.
@@ -252,7 +252,7 @@ impl NodeIdentity {
         }
         let key = SecretKey::generate()?;
         let principal = Principal::User { name: name.to_owned() };
-        let chain = self.issue(&principal, key.public(), roles, now)?;
+        let chain = self.issue(&principal, key.public(), roles, None, now)?;
         Ok(Credential { key, chain })
     }
 
@@ -299,9 +299,10 @@ impl NodeIdentity {
         principal: &Principal,
         key: Author,
         roles: &[String],
+        node_key: Option<Author>,
         now: u64,
     ) -> Result<Chain, IssueError> {
-        let leaf = Leaf { principal, key, hosts: &[], roles };
+        let leaf = Leaf { principal, key, hosts: &[], roles, node_key };
         Ok(vec![certificate::leaf(&self.issuing_hub()?, &leaf, now)?, self.chain[1].clone()])
     }
 
@@ -323,8 +324,9 @@ impl NodeIdentity {
             name: ADMIN_NAME.to_owned(),
         };
         let own = Principal::Node { namespace, site, node: node.to_owned() };
-        let chain = self.issue(&own, node_key, &[], now)?;
-        let operator_chain = self.issue(&operator, operator_key, &[ADMIN_ROLE.to_owned()], now)?;
+        let chain = self.issue(&own, node_key, &[], None, now)?;
+        let operator_chain =
+            self.issue(&operator, operator_key, &[ADMIN_ROLE.to_owned()], Some(node_key), now)?;
         Ok((chain, operator_chain))
     }
 
@@ -346,10 +348,11 @@ impl NodeIdentity {
         };
         let hub = IssuingHub { fleet, name, key: &key };
         let principal = role.principal();
-        let own = Leaf { principal: &principal, key: key.public(), hosts, roles: &[] };
+        let own = Leaf { principal: &principal, key: key.public(), hosts, roles: &[], node_key: None };
         let admin = Principal::User { name: ADMIN_NAME.to_owned() };
         let roles = [ADMIN_ROLE.to_owned()];
-        let admin = Leaf { principal: &admin, key: operator.public(), hosts: &[], roles: &roles };
+        let admin =
+            Leaf { principal: &admin, key: operator.public(), hosts: &[], roles: &roles, node_key: None };
         let chain = vec![certificate::leaf(&hub, &own, now)?, issuer.clone()];
         let operator_chain = vec![certificate::leaf(&hub, &admin, now)?, issuer];
         let peer = PeerIdentity::from_connection_certs(&fleet, &chain)?;

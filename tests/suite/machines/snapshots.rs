@@ -2,7 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::rig::{Fleet, MACHINE, PROFILE, failed_start, until};
+use driftless::daemon::Restoration;
+use driftless_sync::bundle::{Part, Parts};
+use serde_json::json;
+
+use crate::rig::{Fleet, MACHINE, Node, PROFILE, Place, failed_start, until};
 
 #[test]
 fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
@@ -30,7 +34,7 @@ fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
     (written + 1..written + 6).for_each(|number| write(&fleet, number));
     fleet.agree(&["hub-eu", "hub-us", "store-01"]);
     let inspected = fleet.json("hub-us", &["snapshot", "inspect", &file]);
-    assert_eq!((&inspected["hasKeys"], &inspected["faults"]), (&true.into(), &serde_json::json!([])));
+    assert_eq!((&inspected["hasKeys"], &inspected["faults"]), (&true.into(), &json!([])));
 
     fleet.node("hub-eu").kill();
     std::fs::remove_dir_all(fleet.path("hub-eu")).unwrap();
@@ -60,6 +64,85 @@ fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
     fleet.shows("store-01", "profile/store-base", ".spec.values.number", &(written + 100).to_string());
 }
 
+#[test]
+fn a_restored_hub_keeps_its_advertised_addresses_its_engine_and_its_credential_list() {
+    let fleet = Fleet::new();
+    let start = |dir: &str, more: &[&str]| {
+        let arguments = ["hub"].iter().chain(more).map(|argument| (*argument).to_owned());
+        Node::start(dir, fleet.path(dir), Place::default(), arguments.collect())
+    };
+    let advertises = |dir: &str, address: &str| {
+        fleet.shows(dir, "hubstatus/north", ".spec.addresses[0]", address);
+        let token = std::fs::read_to_string(fleet.token_of(dir, &["--role", "hub"])).unwrap();
+        assert_eq!(driftless::identity::Token::parse(&token).unwrap().spec().addresses, [address]);
+    };
+    let mut hub = start("lost", &["--name", "north", "--store", "redb", "--advertise", "127.0.0.9:7000"]);
+    advertises("lost", "127.0.0.9:7000");
+    let token =
+        std::fs::read_to_string(fleet.token_of("lost", &["--user", "backup", "--role", "viewer"])).unwrap();
+    fleet.cli("lost", &["kubeconfig", "--user", "noor", "--role", "viewer"]).ok();
+    let file = fleet.path("north.snapshot").display().to_string();
+    fleet.cli("lost", &["snapshot", "save", &file, "--with-keys"]).ok();
+    hub.kill();
+
+    let notes = fleet.cli("new", &["snapshot", "restore", &file, "--alone"]).ok().stderr;
+    assert!(
+        notes.contains("keeps advertising 127.0.0.9:7000") && notes.contains("no join tokens"),
+        "{notes}"
+    );
+    failed_start(&fleet.path("new"), &["hub", "--name", "south"]).refused(1, &["\"north\""]);
+    let mut hub = start("new", &["--store", "redb"]);
+    advertises("new", "127.0.0.9:7000");
+    let listed = fleet.cli("new", &["access", "list"]).ok().stdout;
+    assert!(listed.contains("backup") && listed.contains("noor"), "{listed}");
+    let id = driftless::identity::AccessToken::parse(token.trim()).unwrap().id.to_string();
+    fleet.cli("new", &["token", "revoke", &id]).ok();
+    hub.stop();
+    let hub = start("new", &["--advertise", "auto"]);
+    advertises("new", &hub.quic);
+    drop(hub);
+
+    // A snapshot of an older release has no local state. Its hub starts with any name, as it did then.
+    let mut parts = Parts::default();
+    parts.push(&std::fs::read(&file).unwrap());
+    let mut restoration = Restoration::new(&fleet.path("older"), true).unwrap();
+    while let Some(part) = parts.take().unwrap() {
+        if !matches!(&part, Part::Record(record) if record.name == "local-state") {
+            restoration.take(part).unwrap();
+        }
+    }
+    let notes = restoration.finish_with_notes().unwrap().1.join("\n");
+    assert!(notes.contains("no list of credentials") && notes.contains("migrate-store"), "{notes}");
+    for _ in 0..2 {
+        let started = failed_start(&fleet.path("older"), &["hub", "--name", "south"]).ok().stderr;
+        assert!(
+            started.contains("a setting is ignored: --name") && started.contains("node=north"),
+            "{started}"
+        );
+    }
+}
+
+#[test]
+fn a_restored_hub_keeps_an_address_that_was_set_after_its_snapshot() {
+    let mut fleet = Fleet::of_two_regions();
+    let file = fleet.path("us.snapshot").display().to_string();
+    fleet.agree(&["hub-eu", "hub-us"]);
+    fleet.cli("hub-us", &["snapshot", "save", &file, "--with-keys"]).ok();
+    fleet.node("hub-us").stop();
+    fleet.node("hub-us").tell(&["--advertise", "localhost"]);
+    fleet.node("hub-us").restart();
+    let named = fleet.node("hub-us").quic.replace("127.0.0.1", "localhost");
+    fleet.shows("hub-eu", "hubstatus/hub-us", ".spec.addresses[0]", &named);
+    fleet.node("hub-us").kill();
+
+    fleet.cli("new", &["snapshot", "restore", &file]).ok();
+    let restored = Node::start("new", fleet.path("new"), Place::default(), vec!["hub".to_owned()]);
+    until("the hub has caught up", || restored.log().contains("addresses changed after its snapshot"));
+    for hub in ["new", "hub-eu"] {
+        fleet.shows(hub, "hubstatus/hub-us", ".spec.addresses[0]", &named);
+    }
+}
+
 /// Changes a profile, and creates another.
 fn write(fleet: &Fleet, number: u32) {
     let change = format!(r#"{{"spec":{{"values":{{"number":{number}}}}}}}"#);
@@ -75,7 +158,7 @@ fn a_snapshot_without_keys_is_a_store_for_a_joining_node() {
     let file = fleet.path("hub.snapshot").display().to_string();
     fleet.cli("hub-us", &["snapshot", "save", &file]).ok();
     let inspected = fleet.json("hub-us", &["snapshot", "inspect", &file]);
-    assert_eq!((&inspected["hasKeys"], &inspected["records"]), (&false.into(), &serde_json::json!([])));
+    assert_eq!((&inspected["hasKeys"], &inspected["records"]), (&false.into(), &json!(["local-state"])));
     let dir = fleet.path("again");
     let at = |arguments: &[&str]| crate::rig::Outcome::of(&dir, arguments, "");
     at(&["snapshot", "restore", &file]).ok();
@@ -163,9 +246,13 @@ fn an_edge_restarts_with_its_configuration_without_any_peer() {
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     fleet.node("hub-eu").kill();
     fleet.node("store-01").kill();
+    let api_certificate = fleet.path("store-01/identity/api.pem");
+    let certified = std::fs::read(&api_certificate).unwrap();
     std::fs::remove_dir_all(fleet.path("store-01")).unwrap();
     std::fs::remove_dir_all(fleet.rendered("store-01")).unwrap();
-    fleet.cli("store-01", &["snapshot", "restore", &file]).ok();
+    let notes = fleet.cli("store-01", &["snapshot", "restore", &file]).ok().stderr;
+    assert!(notes.contains("--render") && notes.contains("--on-change"), "{notes}");
+    assert_eq!(std::fs::read(&api_certificate).unwrap(), certified);
     fleet.node("store-01").restart();
     let resolved = fleet.json("store-01", &["resolve", "site/store-01"]);
     assert_eq!(resolved["values"]["pos"]["replicas"], 2, "{resolved}");

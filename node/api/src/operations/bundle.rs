@@ -36,6 +36,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::http::gate::Vouched;
 use crate::http::request::{is_true, query};
+use crate::http::server::Stop;
 use crate::http::status_error::{Named, StatusError};
 use crate::{Api, Caller, Voucher};
 
@@ -66,6 +67,7 @@ struct ExportQuery {
 pub(crate) async fn export(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
+    stop: Option<Extension<Stop>>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
     let by = caller.name;
@@ -94,7 +96,7 @@ pub(crate) async fn export(
         Ok(Exporter::new(maker.head(held, purpose), scopes.iter().map(of).collect(), vec![]))
     });
     let exporter = exporter.await??;
-    Ok(stream(api, exporter, permit))
+    Ok(stream(api, exporter, permit, stop))
 }
 
 /// `GET /v1/snapshot[?keys=true]`: everything that the node holds, and with `keys` its identity.
@@ -102,6 +104,7 @@ pub(crate) async fn snapshot(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Extension(vouched): Extension<Vouched>,
+    stop: Option<Extension<Stop>>,
     uri: Uri,
 ) -> Result<Response, StatusError> {
     let by = caller.name;
@@ -113,7 +116,7 @@ pub(crate) async fn snapshot(
     }
     tracing::warn!(by, with_keys, "a snapshot of this node is taken");
     let maker = Maker::of(&api)?;
-    let mut records = vec![];
+    let mut records = api.backend().snapshot_records(with_keys).await?;
     if with_keys {
         let identity = api.backend().identity();
         let files = identity.map(|identity| identity.files()).transpose().map_err(StatusError::internal)?;
@@ -131,7 +134,7 @@ pub(crate) async fn snapshot(
         Ok(Exporter::new(maker.head(held, Purpose::Snapshot), outlines, records))
     });
     let exporter = exporter.await??;
-    Ok(stream(api, exporter, permit))
+    Ok(stream(api, exporter, permit, stop))
 }
 
 /// Refuses a node's keys to callers that do not have them already. An administrator's credentials can be
@@ -224,8 +227,14 @@ impl Maker {
     }
 }
 
-/// Answers with a file that is made while it is sent. If the store fails, the file lacks its end.
-fn stream(api: Api, exporter: Exporter, permit: OwnedSemaphorePermit) -> Response {
+/// Answers with a file that is made while it is sent. If the store fails or the caller's credential is revoked,
+/// the file lacks its end.
+fn stream(
+    api: Api,
+    exporter: Exporter,
+    permit: OwnedSemaphorePermit,
+    stop: Option<Extension<Stop>>,
+) -> Response {
     type Under = (Api, Exporter, OwnedSemaphorePermit);
     let steps = futures_util::stream::try_unfold((api, exporter, permit), async |under: Under| {
         let (api, mut exporter, permit) = under;
@@ -245,6 +254,7 @@ fn stream(api: Api, exporter: Exporter, permit: OwnedSemaphorePermit) -> Respons
             }
         }
     });
+    let steps = steps.map(move |step| Stop::check(stop.as_deref()).map_err(std::io::Error::other).and(step));
     ([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(steps)).into_response()
 }
 
@@ -260,6 +270,7 @@ fn permit(api: &Api) -> Result<OwnedSemaphorePermit, StatusError> {
 pub(crate) async fn import(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
+    stop: Option<Extension<Stop>>,
     body: Body,
 ) -> Result<Json<Value>, StatusError> {
     let by = caller.name;
@@ -271,7 +282,7 @@ pub(crate) async fn import(
     let mut import =
         Import { api, parts: Parts::default(), importer: Some(Importer::new(interest)), surveyed: false };
     let mut frames = body.into_data_stream();
-    let read = import.read(&mut frames).await;
+    let read = import.read(&mut frames, stop.as_deref()).await;
     let concluded = import.conclude().await;
     if let Err(error) = read {
         let dropped = async {
@@ -331,11 +342,16 @@ struct Import {
 }
 
 impl Import {
-    async fn read(&mut self, frames: &mut axum::body::BodyDataStream) -> Result<(), Stopped> {
+    async fn read(
+        &mut self,
+        frames: &mut axum::body::BodyDataStream,
+        stop: Option<&Stop>,
+    ) -> Result<(), Stopped> {
         loop {
             let frame = tokio::time::timeout(IDLE_TIMEOUT, frames.next()).await.map_err(|_| {
                 Stopped::Status(StatusError::bad_request("nothing of the bundle arrived for 60 s"))
             })?;
+            Stop::check(stop).map_err(Stopped::Status)?;
             match frame {
                 None => return self.parts.finish().map_err(Stopped::Bundle),
                 Some(Err(error)) => {
@@ -354,7 +370,11 @@ impl Import {
         if let Part::Head(head) = &part
             && head.fleet == self.api.local().fleet
         {
-            check_maker(head).map_err(|why| Stopped::Status(StatusError::unprocessable(why)))?;
+            let maker = maker_of(head).map_err(|why| Stopped::Status(StatusError::unprocessable(why)))?;
+            let is_revoked = self.api.backend().refuses_bundle_of(maker).await;
+            if is_revoked.map_err(|error| Stopped::Status(StatusError::unavailable(error.to_string())))? {
+                return Err(Stopped::Import(ImportError::Revoked { maker: head.maker.to_string() }));
+            }
             if head.purpose == Purpose::Snapshot {
                 let why = "this is a snapshot and no bundle: use `driftless snapshot restore`";
                 return Err(Stopped::Status(StatusError::unprocessable(why)));
@@ -418,6 +438,10 @@ fn is_for(purpose: &Purpose, own: Option<&(String, String)>) -> bool {
 
 /// Checks that a bundle's certificates belong to the maker that it names.
 pub fn check_maker(head: &Head) -> Result<(), String> {
+    maker_of(head).map(drop)
+}
+
+fn maker_of(head: &Head) -> Result<PeerIdentity, String> {
     let chain: Vec<_> = head.certificates.iter().map(|bytes| bytes.clone().into()).collect();
     let said = PeerIdentity::from_connection_certs(&head.fleet, &chain)
         .map_err(|error| format!("the certificates in this bundle are not good: {error}"))?;
@@ -430,7 +454,7 @@ pub fn check_maker(head: &Head) -> Result<(), String> {
         _ => false,
     };
     if is_same && said.key == head.key {
-        Ok(())
+        Ok(said)
     } else {
         Err(format!(
             "this bundle names {} as its maker, but its certificate names {}",

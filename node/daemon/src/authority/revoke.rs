@@ -29,6 +29,9 @@ const KEY_DIGITS: usize = 16;
 /// names, more would not fit into one answer of an offline authority.
 const NAMED_LISTS_MAX: usize = 32;
 
+/// Annotation of a revocation that names the node: `HUB` or `NAMESPACE/SITE.NODE`.
+const NODE_ANNOTATION: &str = "driftless.dev/node";
+
 /// Request of a client, which names keys by their holders.
 #[derive(Debug, serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -207,6 +210,15 @@ pub(crate) fn revoked_at(name: &str) -> u64 {
     name.rsplit_once('-').and_then(|(_, seconds)| seconds.parse().ok()).unwrap_or_default()
 }
 
+/// Returns the namespace and the site of the node that a revocation names, or `None` for a hub.
+///
+/// An edge has no other source for this, because it does not replicate the enrolments of other sites.
+pub(crate) fn revoked_site(revocation: &Value) -> Option<(&str, &str)> {
+    let (namespace, node) =
+        revocation["metadata"]["annotations"][NODE_ANNOTATION].as_str()?.split_once('/')?;
+    Some((namespace, node.split_once('.')?.0))
+}
+
 /// Returns the key that the fleet's documents show for a name.
 pub(crate) fn holder(replica: &Held, name: &Enrolment) -> Option<Author> {
     let document = match name {
@@ -270,7 +282,7 @@ impl Revocation {
         let mut resource = json!({
             "apiVersion": "driftless.dev/v1",
             "kind": "Revocation",
-            "metadata": {"name": name, "annotations": {"driftless.dev/node": self.node()}},
+            "metadata": {"name": name, "annotations": {NODE_ANNOTATION: self.node()}},
             "spec": list,
         });
         resource["spec"]["key"] = json!(self.key.to_string());

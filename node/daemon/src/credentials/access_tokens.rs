@@ -22,7 +22,7 @@ const SECONDS: u64 = 30 * 24 * 60 * 60;
 /// Maximum number of revoked tokens of one hub that would otherwise still be valid.
 pub(super) const WITHDRAWN_MAX: usize = 1_000;
 /// Prefix of the records' names.
-const PREFIX: &str = "access/";
+pub(crate) const PREFIX: &str = "access/";
 
 /// A hub's record of an access token.
 #[derive(Debug, Serialize, Deserialize)]
@@ -83,7 +83,8 @@ impl Runtime {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| StatusError::internal(error.to_string()))?;
         // The new token must be younger than the last revocation of this person's access, and clocks differ.
-        let now = now_seconds().max(self.credentials().ended_until(&request.user).saturating_add(1));
+        let ended_until = self.credentials().ended_until(&request.user, &request.roles);
+        let now = now_seconds().max(ended_until.saturating_add(1));
         let times = (now, request.ttl_seconds.unwrap_or(SECONDS));
         let at = at.transpose()?;
         let minted = self.identity().mint_access_at(&request.user, &request.roles, times, at, random);

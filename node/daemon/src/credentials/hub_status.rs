@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 
 use super::withdrawn_in;
 
+/// Field of the status that lists implied revocations of nodes.
+pub(super) const REVOKED_NODES: &str = "revokedNodes";
+
 /// Returns people whose access was revoked according to a hub's status, by the hash of their names.
 /// Credentials issued up to the given time are refused, in Unix seconds.
 pub(crate) fn ended_in(status: &Value) -> impl Iterator<Item = (String, u64)> {
@@ -36,14 +39,17 @@ pub(crate) fn status(replica: &Held, hub: &str) -> Result<Value, StoreError> {
     }))
 }
 
-/// Adds the still relevant entries about credentials to a hub's status. They are revoked tokens, and people
-/// whose access was revoked or reduced.
+/// Adds the still relevant entries about credentials to a hub's status. They are revoked tokens, revoked
+/// nodes, and people whose access was revoked or reduced.
 pub(crate) fn with_access(replica: &Held, hub: &str, mut status: Value) -> Result<Value, StoreError> {
     let known = replica.get(&status_of(hub))?;
     let withdrawn = known.iter().flat_map(|view| withdrawn_in(&view.resource));
     let valid = withdrawn.filter(|(_, expires)| *expires > now_seconds());
     status["spec"]["withdrawnTokens"] =
         valid.map(|(id, expires)| (id.to_string(), json!(expires))).collect::<serde_json::Map<_, _>>().into();
+    if let Some(nodes) = known.as_ref().and_then(|view| view.resource["spec"].get(REVOKED_NODES)) {
+        status["spec"][REVOKED_NODES] = nodes.clone();
+    }
     status["spec"]["people"] = known.map_or_else(|| json!({}), |view| still_ended(&view.resource));
     Ok(status)
 }

@@ -7,10 +7,13 @@
 //! Facts for all nodes are in this hub's `HubStatus`. It lists the ids of revoked credentials. It also lists
 //! people whose access was revoked, and refuses their credentials issued up to that time. This covers
 //! credentials that the hub has never seen. Names are stored as hashes, because every site holds them.
+//!
+//! Two namespaces can each have a user of one name. A revocation is therefore either for the name in the whole fleet,
+//! or for the credentials of that name that give access to one namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +24,7 @@ use driftless_core::replica::{ChangeRequest, Write, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::{now_ms, now_seconds};
 use driftless_fleet::held::Held;
+use driftless_identity::caller::namespace_of_role;
 use driftless_identity::{ACCESS_SECONDS_MAX, ADMIN_NAME, Issued, TokenId, notes};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -40,7 +44,7 @@ const KEPT_EVERY_MS: u64 = 10 * 60 * 1_000;
 /// Maximum number of remembered credentials. Beyond it, the one that was unused for longest is dropped.
 const REMEMBERED_MAX: usize = 4_096;
 /// Name of the record that holds the list.
-const RECORD: &str = "people";
+pub(crate) const RECORD: &str = "people";
 /// Maximum number of people whose access a hub lists as revoked. Every node stores some 60 bytes for each.
 const ENDED_MAX: usize = 1_000;
 /// Number of digits of the hash of a name.
@@ -66,7 +70,11 @@ impl Row {
 
 /// Every credential of people and programs that this node knows.
 #[derive(Debug, Default)]
-pub(crate) struct People(Mutex<Memory>);
+pub(crate) struct People {
+    memory: Mutex<Memory>,
+    /// Notes of certificates that cannot be read or removed. A task holds the lock while it imports notes.
+    skipped_notes: tokio::sync::Mutex<BTreeSet<PathBuf>>,
+}
 
 #[derive(Debug, Default)]
 struct Memory {
@@ -76,7 +84,7 @@ struct Memory {
 
 impl People {
     fn with<T>(&self, with: impl FnOnce(&mut Memory) -> T) -> T {
-        with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        with(&mut self.memory.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Records that a credential was used.
@@ -90,6 +98,11 @@ impl People {
 }
 
 impl Memory {
+    fn encode(&self) -> String {
+        let rows = self.rows.iter().map(|(id, row)| (id.to_string(), row));
+        serde_json::to_string(&rows.collect::<BTreeMap<_, _>>()).expect("strings and numbers are valid JSON")
+    }
+
     fn insert(&mut self, id: TokenId, row: Row) {
         let now = now_seconds();
         self.rows.retain(|_, known| known.issued.expires > now);
@@ -110,6 +123,11 @@ pub(crate) fn tag(fleet: &FleetId, name: &str) -> String {
     let mut hasher = blake3::Hasher::new_derive_key("driftless person v1");
     hasher.update(&fleet.0).update(name.as_bytes());
     hasher.finalize().to_hex()[..TAG_DIGITS].to_owned()
+}
+
+/// Returns the hash that stands for a name's credentials with a role in a namespace, or with a fleet-wide role.
+pub(crate) fn role_tag(fleet: &FleetId, name: &str, namespace: Option<&str>) -> String {
+    tag(fleet, &format!("{name}@{}", namespace.unwrap_or_default()))
 }
 
 /// Records in this hub's status that credentials of some people are refused if issued up to a time.
@@ -165,26 +183,23 @@ fn is_lowered(earlier: &[String], later: &[String]) -> bool {
 }
 
 /// Takes up certificates that are made from a hub's data directory, and stores the times of last use.
-pub(crate) async fn watch(runtime: Runtime, data_dir: PathBuf) {
-    let mut skipped = BTreeSet::new();
+pub(crate) async fn watch(runtime: Runtime) {
     loop {
-        let taken = take_up(&runtime, &data_dir, &mut skipped).await;
-        if let Err(error) = &taken {
-            tracing::warn!(%error, "the list of people with certificates of this hub is not complete yet");
-        }
+        let is_complete = runtime.import_notes().await;
         let is_due = runtime.people().with(|memory| now_ms() >= memory.kept_ms + KEPT_EVERY_MS);
         if is_due && let Err(error) = runtime.keep_people().await {
             tracing::warn!(%error, "the times at which credentials were last used were not stored");
         }
-        sleep(if taken.is_ok() { LOOK } else { LOOK_AGAIN }).await;
+        sleep(if is_complete { LOOK } else { LOOK_AGAIN }).await;
     }
 }
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Lists certificates from their notes, and revokes earlier ones that gave their holders more rights.
-async fn take_up(runtime: &Runtime, data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> Result<(), Failure> {
-    let waiting = notes(data_dir, skipped)?;
+async fn take_up(runtime: &Runtime) -> Result<(), Failure> {
+    let mut skipped = runtime.people().skipped_notes.lock().await;
+    let waiting = notes(&runtime.renewals().data_dir, &mut skipped)?;
     if waiting.is_empty() {
         return Ok(());
     }
@@ -240,17 +255,32 @@ pub(crate) fn remembered(replica: &Held) -> Result<People, StoreError> {
         None
     });
     let rows = rows.into_iter().flatten().filter_map(|(id, row)| Some((id.parse().ok()?, row))).collect();
-    Ok(People(Mutex::new(Memory { rows, kept_ms: now_ms() })))
+    Ok(People { memory: Mutex::new(Memory { rows, kept_ms: now_ms() }), ..People::default() })
 }
 
 impl Runtime {
+    /// Adds the certificates that were just issued from the data directory to the list. Returns whether the list
+    /// is complete.
+    async fn import_notes(&self) -> bool {
+        let taken = take_up(self).await;
+        if let Err(error) = &taken {
+            tracing::warn!(%error, "the list of people with certificates of this hub is not complete yet");
+        }
+        taken.is_ok()
+    }
+
+    /// Returns the current list in the format of its record.
+    pub(crate) async fn encode_people(&self) -> String {
+        self.import_notes().await;
+        self.people().with(|memory| memory.encode())
+    }
+
     /// Stores the list. It is durable when this returns.
     async fn keep_people(&self) -> Result<(), Failure> {
         let rows = self.people().with(|memory| {
             memory.kept_ms = now_ms();
-            let rows = memory.rows.iter().map(|(id, row)| (id.to_string(), row));
-            serde_json::to_vec(&rows.collect::<BTreeMap<_, _>>())
-        })?;
+            memory.encode().into_bytes()
+        });
         let kept = self.owner.write_async(move |node| match node.replica.local(RECORD)? {
             Some(known) if *known == *rows => Ok(()),
             _ => node.replica.set_local(RECORD, Some(rows)),
@@ -268,6 +298,7 @@ impl Runtime {
 
     /// Returns every valid credential that this node knows.
     async fn credentials_known(&self) -> Result<BTreeMap<TokenId, Row>, StatusError> {
+        self.import_notes().await;
         let identity = self.identity();
         let minted = self.owner.read_async(|node| access_tokens::issued(&node.replica)).await;
         let minted = minted.map_err(|error| StatusError::unavailable(error.to_string()))?;
@@ -293,34 +324,50 @@ impl Runtime {
         Ok(json!({"node": self.identity().display_name(), "credentials": rows.collect::<Vec<_>>()}))
     }
 
-    async fn revoke_person(&self, name: String, by: String) -> Result<Value, StatusError> {
-        if !is_label(&name) {
-            return Err(StatusError::bad_request(format!("{name:?} is no name of a person or program")));
+    /// Revokes all credentials of `NAME`, or for `NAME@NAMESPACE` those that give access to the namespace.
+    async fn revoke_person(&self, user: String, by: String) -> Result<Value, StatusError> {
+        let (name, namespace) = user.split_once('@').map_or((&*user, None), |(name, at)| (name, Some(at)));
+        if !is_label(name) || !namespace.is_none_or(is_label) {
+            return Err(StatusError::bad_request(format!("{user:?} is no name of a person or program")));
         }
         if !self.identity().is_hub() {
             return Err(StatusError::bad_request("hubs end access, and this node is an edge: ask a hub"));
         }
         let hub = self.identity().display_name();
         let now = now_seconds();
-        tracing::warn!(by, name, "the access of a person or a program ends");
+        tracing::warn!(by, name, namespace, "the access of a person or a program ends");
         // Each known credential is also revoked by its id. This covers issuers with wrong clocks, and nodes
         // of the first release, which check only ids.
         let mut known = self.credentials_known().await?;
-        known.retain(|_, row| row.issued.user == name);
+        let is_meant = |role: &String| {
+            namespace.is_none() || namespace_of_role(role).is_none_or(|at| Some(at) == namespace)
+        };
+        known.retain(|_, row| row.issued.user == name && row.issued.roles.iter().any(is_meant));
         let count = known.len();
-        let tag = tag(&self.identity().fleet, &name);
+        let fleet = self.identity().fleet;
+        let tags = match namespace {
+            Some(_) => vec![role_tag(&fleet, name, namespace), role_tag(&fleet, name, None)],
+            None => vec![tag(&fleet, name)],
+        };
+        // The name comes first, so that a list of ids that other users have filled cannot prevent a revocation.
         let ended = self.owner.write_async(move |node| {
+            end(&mut node.replica, &hub, &by, tags.into_iter().map(|tag| (tag, now)))?;
             let known = known.into_iter().map(|(id, row)| (id, row.issued.expires));
-            access_tokens::end(&mut node.replica, &hub, known, &by)?;
-            end(&mut node.replica, &hub, &by, [(tag, now)]).map_err(WithdrawError::from)
+            withdraw_some(&mut node.replica, &hub, known, WITHDRAWN_MAX, &by)
         });
         let ended = ended.await.map_err(|error| StatusError::unavailable(error.to_string()))?;
-        ended.map_err(|error| StatusError::internal(error.to_string()))?;
+        let left = ended.map_err(|error| StatusError::internal(error.to_string()))?;
+        if left > 0 {
+            return Err(StatusError::internal(format!(
+                "{user} is revoked by name, but nodes of older releases may still accept {left} credentials: {}",
+                WithdrawError::TooMany
+            )));
+        }
         // Credentials that are issued from the next second on are valid.
         while now_seconds() <= now {
             sleep(Duration::from_millis(20)).await;
         }
-        Ok(json!({"name": name, "state": "Revoked", "credentials": count}))
+        Ok(json!({"name": name, "namespace": namespace, "state": "Revoked", "credentials": count}))
     }
 }
 

@@ -227,16 +227,20 @@ pub(crate) async fn renew(
 }
 
 /// Lets the first hub that can do so revoke a former key of this node. `lists` names that key's events.
+///
+/// The `given` hubs come first. The others follow, because only the hub with the authority can revoke.
 pub(crate) async fn ask_to_retire(
     runtime: &Runtime,
     former: Author,
     lists: &[List],
+    given: &[String],
 ) -> Result<(), RenewFailure> {
     let identity = runtime.identity();
     let mut last = RenewFailure::Unreachable("no address is known".to_owned());
     let addresses = runtime.hub_addresses().await;
     let own = runtime.own_addresses();
-    for address in addresses.iter().chain(&identity.hub_addresses).filter(|address| !own.contains(address)) {
+    let known = addresses.iter().chain(&identity.hub_addresses).filter(|address| !given.contains(address));
+    for address in given.iter().chain(known).filter(|address| !own.contains(address)) {
         match retire_at(&identity, address, former, lists).await {
             Ok(()) => return Ok(()),
             Err(failure) => last = failure,

@@ -25,8 +25,9 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 /// A former key of the node, and the events that it wrote.
 type Former = (Author, Vec<List>);
 
-/// Lets a hub revoke every former key of this node, and then ends.
-pub(crate) async fn retire_former_keys(runtime: Runtime) {
+/// Lets a hub revoke every former key of this node, and then ends. An edge asks the `given` hubs, if there
+/// are any.
+pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
     let mut positions = runtime.positions();
     let mut pause = PAUSE.0;
     loop {
@@ -39,7 +40,7 @@ pub(crate) async fn retire_former_keys(runtime: Runtime) {
             Ok(None) | Err(_) => return,
         };
         let Some((key, lists)) = former.into_iter().next() else { return };
-        match runtime.retire_own(key, lists).await {
+        match runtime.retire_own(key, lists, &given).await {
             Ok(()) => {
                 tracing::warn!(%key, "this node's former key is revoked; what it wrote stands");
                 pause = PAUSE.0;
@@ -84,7 +85,7 @@ fn shared_name(replica: &Held, node_key: &Author, former: &Author) -> Option<Enr
 }
 
 impl Runtime {
-    async fn retire_own(&self, former: Author, lists: Vec<List>) -> Result<(), String> {
+    async fn retire_own(&self, former: Author, lists: Vec<List>, given: &[String]) -> Result<(), String> {
         let identity = self.identity();
         if identity.is_hub() {
             let issued_stands = !identity.stolen_keys.contains(&former);
@@ -94,7 +95,7 @@ impl Runtime {
                 retired => return retired.map_err(|refused| refused.to_string()),
             }
         }
-        exchange::ask_to_retire(self, former, &lists).await.map_err(|failure| failure.to_string())
+        exchange::ask_to_retire(self, former, &lists, given).await.map_err(|failure| failure.to_string())
     }
 
     /// Revokes the former key of another node, which proves that it has the new one.

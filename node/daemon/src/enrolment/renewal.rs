@@ -34,7 +34,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// The state of a node's renewals.
 #[derive(Debug)]
 pub(crate) struct Renewals {
-    data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// Whether an edge lacks what a renewal brings: the time, or its API-only certificate.
     is_wanted: AtomicBool,
     /// Lock that a task holds while it replaces the certificates.
@@ -111,7 +111,14 @@ pub(crate) fn with_hosts(
 ) -> Result<NodeIdentity, IdentityError> {
     let now = now_seconds();
     let is_named = hosts.iter().all(|host| identity.hosts.contains(host));
-    if !identity.is_hub() || is_named || now < identity.not_before {
+    if !identity.is_hub() || is_named {
+        return Ok(identity);
+    }
+    if now < identity.not_before {
+        tracing::warn!(
+            ?hosts,
+            "the certificate does not name these hosts: set the clock, and restart the hub"
+        );
         return Ok(identity);
     }
     identity.renew_hub(hosts, now)?;
@@ -178,7 +185,8 @@ impl Runtime {
     /// Returns whether other nodes refuse one of the node's certificates, and a renewal would help.
     fn refuses_one_of(&self, identity: &NodeIdentity) -> bool {
         let operator = PeerIdentity::from_connection_certs(&identity.fleet, &identity.operator.chain);
-        let is_refused = operator.is_ok_and(|operator| self.credentials().refuses(&operator));
+        // Nodes of older releases ignore the node key in the certificate, so the check does too.
+        let is_refused = operator.is_ok_and(|operator| self.credentials().refuses(&operator, None));
         // A hub whose own key was revoked cannot make a valid certificate.
         let can_renew = !identity.is_hub() || !self.credentials().refuses_issuer(&identity.author());
         self.refuses_issuer_of(identity) || (is_refused && can_renew)

@@ -2,7 +2,55 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
+use driftless_identity::is_address;
+
 use super::DaemonError;
+
+/// Value of `advertise` that makes a hub forget the addresses of earlier starts.
+const AUTO: &str = "auto";
+
+/// A hub's setting `advertise`.
+#[derive(Debug, Clone)]
+pub(super) struct Advertise {
+    /// The addresses that this start was given: empty for `auto`, and `None` without the setting.
+    given: Option<Vec<String>>,
+    /// The address that follows from the QUIC socket.
+    automatic: String,
+}
+
+impl Advertise {
+    /// Parses the setting. An address without a port gets the listening port.
+    pub(super) fn new(setting: &[String], listening: SocketAddr) -> Result<Self, DaemonError> {
+        let parse = |address: &String| {
+            let with_port = match address.parse::<IpAddr>() {
+                Ok(ip) => SocketAddr::new(ip, listening.port()).to_string(),
+                Err(_) => format!("{address}:{}", listening.port()),
+            };
+            let valid = [address.clone(), with_port].into_iter().find(|text| is_address(text));
+            valid.filter(|_| address != AUTO).ok_or_else(|| {
+                DaemonError::Stopped(format!(
+                    "--advertise takes HOST:PORT, or {AUTO} alone, and not {address:?}"
+                ))
+            })
+        };
+        let given = match setting {
+            [] => None,
+            [only] if only == AUTO => Some(vec![]),
+            addresses => Some(addresses.iter().map(parse).collect::<Result<_, _>>()?),
+        };
+        Ok(Self { given, automatic: outward_address(listening).to_string() })
+    }
+
+    /// Returns the addresses that an operator has set, at this start or at an earlier one.
+    pub(super) fn explicit(&self, remembered: Option<Vec<String>>) -> Option<Vec<String>> {
+        self.given.clone().or(remembered).filter(|addresses| !addresses.is_empty())
+    }
+
+    /// Returns the addresses to advertise.
+    pub(super) fn addresses(&self, remembered: Option<Vec<String>>) -> Vec<String> {
+        self.explicit(remembered).unwrap_or_else(|| vec![self.automatic.clone()])
+    }
+}
 
 pub(super) fn bind(address: SocketAddr) -> Result<UdpSocket, DaemonError> {
     UdpSocket::bind(address).map_err(|source| DaemonError::Listen {
@@ -24,7 +72,7 @@ pub(super) fn local_address(socket: &UdpSocket, asked: SocketAddr) -> Result<Soc
 
 /// Returns the address to tell others: the listening one, or if that is unspecified, the one that routes
 /// outwards.
-pub(super) fn advertised(listening: SocketAddr) -> SocketAddr {
+fn outward_address(listening: SocketAddr) -> SocketAddr {
     if !listening.ip().is_unspecified() {
         return listening;
     }
@@ -37,9 +85,9 @@ pub(super) fn advertised(listening: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listening.port())
 }
 
-pub(super) fn host_of(address: &str) -> Option<String> {
-    let (host, _) = address.rsplit_once(':')?;
-    Some(host.trim_matches(['[', ']']).to_owned())
+pub(super) fn hosts_of(addresses: &[String]) -> Vec<String> {
+    let hosts = addresses.iter().filter_map(|address| address.rsplit_once(':'));
+    hosts.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()).collect()
 }
 
 /// Returns the host's name as a DNS label.

@@ -1,50 +1,103 @@
 //! What a hub tells the fleet of itself: its addresses, its version, and what it knows.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::replica::WriteError;
+use driftless_fleet::catch_up;
+use driftless_fleet::held::Held;
 use driftless_identity::hub_status_resource;
+use serde::Deserialize;
 use serde_json::json;
 
+use super::addresses::Advertise;
 use crate::credentials::hub_status::with_access;
 use crate::enrolment::admission;
 use crate::options::api_url;
 use crate::{Runtime, entries};
 
+/// Interval at which a restored hub checks whether it has caught up.
+const CATCH_UP_POLL: Duration = Duration::from_secs(1);
+
+/// The addresses in the `spec` of a `HubStatus`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PublishedAddresses {
+    /// The addresses that nodes dial.
+    pub(super) addresses: Vec<String>,
+    /// The setting `advertise`, if an operator gave it. Older releases do not write this field.
+    advertise: Option<Vec<String>>,
+}
+
+impl PublishedAddresses {
+    /// Reads the status of a hub. A damaged status counts as missing, so that the hub starts and can repair it.
+    pub(super) fn of(replica: &Held, hub: &str) -> Option<Self> {
+        let status = replica.get(&Document::new(Kind::HubStatus, FLEET_NAMESPACE, hub).ok()?);
+        let status =
+            status.inspect_err(|error| tracing::warn!(%error, "the hub cannot read its earlier addresses"));
+        Self::deserialize(&status.ok()??.resource["spec"]).ok()
+    }
+}
+
+/// Returns the addresses that an earlier start of a hub was given with `advertise`.
+pub(super) fn remembered_addresses(replica: &Held, hub: &str) -> Option<Vec<String>> {
+    let PublishedAddresses { addresses, advertise } = PublishedAddresses::of(replica, hub)?;
+    // Without the setting, every release publishes exactly one IP address.
+    let is_automatic = matches!(&addresses[..], [only] if only.parse::<SocketAddr>().is_ok());
+    advertise.or((!is_automatic).then_some(addresses))
+}
+
 /// Writes what the fleet has to know of this hub, once the hub has received its enrolment.
-pub(super) async fn describe_hub(runtime: Runtime, name: String) {
+///
+/// A restored hub writes it again after it has caught up, because `advertise` may have changed after the snapshot.
+pub(super) async fn describe_hub(runtime: Runtime, name: String, advertise: Advertise) {
     let mut positions = runtime.positions();
-    let mut resource = hub_status_resource(
-        &name,
-        &runtime.own_addresses(),
-        &told_api_url(runtime.api_address(), &runtime.own_addresses()),
-        env!("CARGO_PKG_VERSION"),
-    );
-    resource["spec"][entries::KNOWN] = json!(true);
-    resource["spec"][driftless_fleet::rollout::KNOWN] = json!(true);
-    let by = runtime.identity().principal().to_string();
     loop {
-        let resource = resource.clone();
-        let by = by.clone();
-        let written = runtime
-            .owner
-            .write_async(move |node| {
-                let name = resource["metadata"]["name"].as_str().unwrap_or_default();
-                let resource = with_access(&node.replica, name, resource.clone())?;
-                admission::put(&mut node.replica, &resource, &by, None)
-            })
-            .await;
-        match written {
-            Ok(Ok(())) | Err(_) => return,
-            Ok(Err(WriteError::Forbidden(_))) => {}
-            Ok(Err(error)) => {
-                return tracing::error!(%error, "this hub's status is not known to the fleet");
+        let (name, advertise) = (name.clone(), advertise.clone());
+        let (api, by) = (runtime.api_address(), runtime.identity().principal().to_string());
+        let written = runtime.owner.write_async(move |node| -> Result<_, WriteError> {
+            let addresses = write_status(&mut node.replica, &name, &advertise, api, &by)?;
+            Ok((addresses, catch_up::waits(&node.replica)?.is_some()))
+        });
+        match written.await {
+            Ok(Ok((_, true))) => tokio::time::sleep(CATCH_UP_POLL).await,
+            Ok(Ok((addresses, false))) if addresses == runtime.own_addresses() => {
+                return tracing::info!(?addresses, "other nodes dial this hub at these addresses");
             }
-        }
-        if positions.changed().await.is_err() {
-            return;
+            Ok(Ok((addresses, false))) => {
+                return tracing::warn!(
+                    ?addresses,
+                    "the hub's addresses changed after its snapshot; restart it, so that its certificate and new join tokens name them"
+                );
+            }
+            Ok(Err(WriteError::Forbidden(_))) if positions.changed().await.is_ok() => {}
+            Ok(Err(WriteError::Forbidden(_))) | Err(_) => return,
+            Ok(Err(error)) => return tracing::error!(%error, "this hub's status is not known to the fleet"),
         }
     }
+}
+
+/// Writes the hub's status, and returns the addresses in it.
+fn write_status(
+    replica: &mut Held,
+    name: &str,
+    advertise: &Advertise,
+    api: SocketAddr,
+    by: &str,
+) -> Result<Vec<String>, WriteError> {
+    let remembered = remembered_addresses(replica, name);
+    let addresses = advertise.addresses(remembered.clone());
+    let mut resource =
+        hub_status_resource(name, &addresses, &told_api_url(api, &addresses), env!("CARGO_PKG_VERSION"));
+    resource["spec"][entries::KNOWN] = json!(true);
+    resource["spec"][driftless_fleet::rollout::KNOWN] = json!(true);
+    if let Some(explicit) = advertise.explicit(remembered) {
+        resource["spec"]["advertise"] = json!(explicit);
+    }
+    let resource = with_access(replica, name, resource)?;
+    admission::put(replica, &resource, by, None)?;
+    Ok(addresses)
 }
 
 /// Returns the API's URL for the fleet's documents. If the API listens on all addresses, the URL has the host

@@ -23,6 +23,10 @@ pub struct Extras {
     pub check: Option<Check>,
     /// How much of the disk the content of releases may take.
     pub content: Limits,
+    /// Whether the operator set a hub's region explicitly. Any region other than `default` counts as explicit.
+    pub is_region_explicit: bool,
+    /// The namespace that an edge must belong to; by default, that of its token.
+    pub namespace: Option<String>,
 }
 
 /// The content of a node, before its task runs.

@@ -10,14 +10,17 @@ use std::path::{Path, PathBuf};
 use driftless_api::{IDENTITY_PREFIX, KEPT_RECORDS, RECORD_PREFIX, check_maker};
 use driftless_core::ids::Boot;
 use driftless_core::replica::{Config, OpenError, Replica};
-use driftless_core::store::{DiskOptions, DiskStore, Store, StoreError};
+use driftless_core::store::{DiskOptions, DiskStore, Store, StoreEngine, StoreError};
 use driftless_fleet::catch_up;
 use driftless_fleet::held::Held;
 use driftless_identity::files::{keep_private, sync_directory_of};
 use driftless_identity::{IdentityError, NodeIdentity};
 use driftless_sync::bundle::{Head, ImportError, Importer, Part, Purpose, Record};
-use driftless_sync::proto::Interest;
+use driftless_sync::proto::{Interest, PeerKind};
 use ed25519_dalek::SigningKey;
+
+use super::description::{PublishedAddresses, remembered_addresses};
+use super::snapshot_records::{self, LocalState};
 
 /// Name of the store until it is complete.
 const UNFINISHED: &str = "store.restoring";
@@ -95,6 +98,8 @@ pub struct Restoration {
     alone: bool,
     /// Whether the directory had an identity before.
     has_identity: bool,
+    /// The parts before the first events. Their records decide the engine of the store, so they wait until then.
+    preamble: Option<(Head, Vec<Part>)>,
     filling: Option<Filling>,
     /// Whether there is partial data to remove after a failure.
     begun: bool,
@@ -105,6 +110,8 @@ struct Filling {
     importer: Importer,
     head: Head,
     files: Vec<(String, Vec<u8>)>,
+    /// `None` for a snapshot of an older release.
+    local_state: Option<LocalState>,
     uncommitted: u32,
 }
 
@@ -130,11 +137,20 @@ impl Restoration {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
-        Ok(Self { dir: dir.to_owned(), alone, has_identity, filling: None, begun: false })
+        Ok(Self { dir: dir.to_owned(), alone, has_identity, preamble: None, filling: None, begun: false })
     }
 
     /// Takes the next part of the snapshot.
     pub fn take(&mut self, part: Part) -> Result<(), RestoreError> {
+        if let Some((_, parts)) = &mut self.preamble
+            && matches!(part, Part::Scope(_) | Part::Record(_))
+        {
+            parts.push(part);
+            return Ok(());
+        }
+        if let Some((head, parts)) = self.preamble.take() {
+            self.open_store(head, parts)?;
+        }
         match (part, &mut self.filling) {
             (Part::Head(head), None) => self.begin(*head),
             (Part::Record(record), Some(_))
@@ -171,11 +187,20 @@ impl Restoration {
                 return Err(self.other_identity("one is a hub, and the other is not"));
             }
         }
+        self.preamble = Some((head, vec![]));
+        Ok(())
+    }
+
+    /// Creates the store with the engine of the snapshot's maker, and takes the parts that have waited.
+    fn open_store(&mut self, head: Head, parts: Vec<Part>) -> Result<(), RestoreError> {
+        let local_state = local_state(&parts)?;
+        let engine = local_state.as_ref().and_then(|state| state.start.engine.parse::<StoreEngine>().ok());
         let dir = self.dir.join(UNFINISHED);
         self.begun = true;
         keep_private(&self.dir, &dir, false)
             .map_err(|source| RestoreError::File { path: dir.clone(), source })?;
-        let store = Box::new(DiskStore::open(&dir, DiskOptions::default())?) as Box<dyn Store>;
+        let store = Box::new(DiskStore::open(&dir, DiskOptions { engine, ..DiskOptions::default() })?)
+            as Box<dyn Store>;
         let mut seed = [0; 32];
         let mut boot = [0; 16];
         getrandom::fill(&mut seed)?;
@@ -185,15 +210,27 @@ impl Restoration {
         let mut replica = Replica::open(store, config)?;
         let mut importer = Importer::new(Interest::All);
         importer.take(Part::Head(Box::new(head.clone())), &mut replica)?;
-        self.filling = Some(Filling { replica, importer, head, files: vec![], uncommitted: 0 });
-        Ok(())
+        self.filling = Some(Filling { replica, importer, head, files: vec![], local_state, uncommitted: 0 });
+        parts.into_iter().try_for_each(|part| self.take(part))
     }
 
     /// Completes the restore after the whole file was read.
-    pub fn finish(mut self) -> Result<Restored, RestoreError> {
+    pub fn finish(self) -> Result<Restored, RestoreError> {
+        self.finish_with_notes().map(|(restored, _)| restored)
+    }
+
+    /// Completes the restore, and also returns notes for the operator on what the snapshot does not bring back.
+    pub fn finish_with_notes(mut self) -> Result<(Restored, Vec<String>), RestoreError> {
         let Some(filling) = self.filling.take() else { return Err(RestoreError::NotASnapshot) };
-        let Filling { mut replica, importer, head, files, .. } = filling;
+        let Filling { mut replica, importer, head, files, local_state, .. } = filling;
         replica.commit()?;
+        let has_identity = self.has_identity || !files.is_empty();
+        let notes = self.notes(&replica, &head.maker, has_identity, local_state.is_some());
+        if let Some(state) = local_state {
+            let has_makers_key = !files.is_empty()
+                || (self.has_identity && NodeIdentity::load(&self.dir)?.author() == head.key);
+            state.restore(&mut replica, has_makers_key)?;
+        }
         if !self.alone {
             catch_up::note(&mut replica)?;
         }
@@ -212,12 +249,50 @@ impl Restoration {
         if !files.is_empty() {
             NodeIdentity::restore(&self.dir, &files)?;
         }
-        Ok(Restored {
+        let restored = Restored {
             maker: head.maker.to_string(),
             is_hub: head.maker.is_hub(),
             events: outcome.accepted,
-            has_identity: self.has_identity || !files.is_empty(),
-        })
+            has_identity,
+        };
+        Ok((restored, notes))
+    }
+
+    fn notes(
+        &self,
+        replica: &Held,
+        maker: &PeerKind,
+        has_identity: bool,
+        has_local_state: bool,
+    ) -> Vec<String> {
+        let mut notes = match maker {
+            PeerKind::Hub { name, region } => {
+                let identity = (!has_identity).then(|| {
+                    format!("To keep the hub's name and region, add `--name {name} --region {region}`.")
+                });
+                identity.into_iter().chain(hub_notes(replica, name, has_local_state)).collect()
+            }
+            PeerKind::Site { node, .. } => {
+                let identity =
+                    (!has_identity).then(|| format!("To keep the node's name, add `--node {node}`."));
+                let settings = "Repeat the edge's other settings, such as --api, --hub, --peer, --render, --on-change \
+                                and --check. A snapshot holds neither them nor the files in `secrets`.";
+                identity.into_iter().chain([settings.to_owned()]).collect::<Vec<_>>()
+            }
+        };
+        if !has_local_state {
+            notes.push(format!(
+                "An older release saved this snapshot, so the store's engine is sled. For a node that ran with `--store \
+                 redb`, run `driftless migrate-store --to redb --data-dir {}`.",
+                self.dir.display()
+            ));
+        }
+        if self.alone && maker.is_hub() {
+            notes.push(
+                "Repeat the revocations made after the snapshot, unless another node has them.".to_owned(),
+            );
+        }
+        notes
     }
 
     fn other_identity(&self, why: &'static str) -> RestoreError {
@@ -247,6 +322,43 @@ impl Drop for Restoration {
             let _ = remove_unfinished(&self.dir);
         }
     }
+}
+
+/// Decodes the local state among the records of a snapshot.
+fn local_state(parts: &[Part]) -> Result<Option<LocalState>, StoreError> {
+    let chunks = parts.iter().filter_map(|part| match part {
+        Part::Record(record) if record.name == snapshot_records::NAME => Some(&record.value[..]),
+        _ => None,
+    });
+    let bytes = chunks.collect::<Vec<_>>().concat();
+    let state = (!bytes.is_empty()).then(|| serde_json::from_slice(&bytes)).transpose();
+    state.map_err(|error| StoreError::Damaged {
+        key: None,
+        reason: format!("the snapshot's local state: {error}"),
+    })
+}
+
+fn hub_notes(replica: &Held, name: &str, has_local_state: bool) -> Vec<String> {
+    let addresses = match (remembered_addresses(replica, name), PublishedAddresses::of(replica, name)) {
+        (Some(kept), _) => Some(format!("The hub keeps advertising {}.", kept.join(", "))),
+        (None, Some(published)) => Some(format!(
+            "The hub was dialled at {}, and will advertise the address that it listens on. Use --advertise for another.",
+            published.addresses.join(", ")
+        )),
+        (None, None) => None,
+    };
+    let credentials = if has_local_state {
+        "Certificates and access tokens issued after the snapshot stay valid; `access list` shows each after its next use."
+    } else {
+        "The snapshot has no list of credentials. Certificates and access tokens stay valid; `access list` shows each \
+         after its next use, and `access revoke NAME` works without the list."
+    };
+    let always = [
+        "Repeat the hub's other settings, such as --listen and --api. A snapshot does not hold them.",
+        "Snapshots hold no join tokens: create the unused ones again with `driftless token create`.",
+        credentials,
+    ];
+    addresses.into_iter().chain(always.map(str::to_owned)).collect()
 }
 
 fn remove_unfinished(dir: &Path) -> std::io::Result<()> {

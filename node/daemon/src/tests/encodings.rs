@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::authority::offline;
 use crate::credentials::{access_tokens, people};
+use crate::start::fixed_settings::StartRecord;
 
 pub(crate) const TABLE: EncodingTable =
     EncodingTable { path: "node/daemon/src/encodings.txt", text: include_str!("../encodings.txt") };
@@ -46,5 +47,7 @@ fn own_records_keep_their_encodings() {
     let row = people::Row { used: Some(8), ..people::Row::new(issued, "eu-1".to_owned(), &author(1)) };
     let list = BTreeMap::from([(TokenId([7; 16]).to_string(), row)]);
     rows.push(("own/people".to_owned(), serde_json::to_vec(&list).unwrap()));
+    let start = StartRecord { engine: "redb".to_owned(), is_strict: true };
+    rows.push(("own/start".to_owned(), serde_json::to_vec(&start).unwrap()));
     TABLE.check(rows.into_iter().map(|(name, bytes)| (name, Stored, bytes)));
 }

@@ -63,13 +63,13 @@ async fn the_operator_of_a_decommissioned_site_loses_access_at_once() {
     };
     // An operator's key differs from its node's key.
     let operator = holder(&hub, site("store-17"), TILL + 1);
-    assert!(!hub.runtime().credentials().refuses(&operator));
+    assert!(!hub.runtime().credentials().refuses(&operator, None));
 
     let request = json!({"sites": ["store-17"], "reason": "lease ended"});
     hub.runtime().decommission(request, "ann".into()).await.unwrap();
 
-    assert!(hub.runtime().credentials().refuses(&operator));
-    assert!(!hub.runtime().credentials().refuses(&holder(&hub, site("store-18"), TILL + 1)));
+    assert!(hub.runtime().credentials().refuses(&operator, None));
+    assert!(!hub.runtime().credentials().refuses(&holder(&hub, site("store-18"), TILL + 1), None));
     hub.stop().await.unwrap();
 }
 
@@ -187,7 +187,7 @@ fn a_revocation_that_cannot_be_read_still_refuses_its_key() {
         not_before: 0,
         not_after: u64::MAX,
     };
-    assert!(credentials.refuses(&peer(OTHER_HUB)) && !credentials.refuses(&peer(1)));
+    assert!(credentials.refuses(&peer(OTHER_HUB), None) && !credentials.refuses(&peer(1), None));
 }
 
 /// Any hub that sees a token could use it, even a revoked one.

@@ -85,6 +85,11 @@ impl ApiCertificate {
         Directory::open(dir).write_api_chain(&pem::encode_certificates(&self.chain))
     }
 
+    /// Returns the name and the content of the certificate's file, for [`NodeIdentity::restore`].
+    pub fn file(&self) -> (&'static str, Vec<u8>) {
+        (crate::directory::API_CHAIN, pem::encode_certificates(&self.chain).into_bytes())
+    }
+
     /// Returns whether the certificate is good for a host name or an IP address.
     pub fn names(&self, address: &str) -> bool {
         let leaf = self.chain.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());

@@ -201,6 +201,14 @@ pub fn is_edge(certificate: &CertificateDer<'_>) -> bool {
         || names.is_some_and(|names| names.value.general_names.iter().any(is_of_api))
 }
 
+/// Returns the key of the node for whose local operator a certificate was issued, so that revoking the node
+/// also revokes the certificate. Checks no signature. Hubs of older releases do not include the key.
+pub fn operator_node_key(certificate: &CertificateDer<'_>) -> Option<Author> {
+    let certificate = parse(certificate).ok()?;
+    let unit = certificate.subject().iter_organizational_unit().next()?;
+    unit.as_str().ok()?.parse().ok()
+}
+
 /// Returns the host names and IP addresses of a certificate.
 pub(super) fn hosts_of(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(certificate) = parse(certificate) else { return vec![] };

@@ -154,7 +154,9 @@ pub enum JoinRefused {
     Proof,
     #[error("the token was minted by hub {hub}, which alone can honour it: dial that hub")]
     OtherHub { hub: String },
-    #[error("hub {hub} does not know this token (it may have been deleted): create a new one")]
+    #[error(
+        "hub {hub} does not know this token (a hub that is restored from a snapshot loses its join tokens): create a new one"
+    )]
     UnknownToken { hub: String },
     #[error("the token was revoked: create a new one")]
     Revoked,

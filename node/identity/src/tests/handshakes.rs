@@ -210,7 +210,7 @@ fn a_hub_cannot_pass_for_another() {
     let us = fleet.enrol_hub("us-1", now());
     for (name, key) in [("eu-1", us.author()), ("us-1", SecretKey::from_seed([3; 32]).public())] {
         let principal = Principal::Hub { name: name.to_owned() };
-        let leaf = Leaf { principal: &principal, key, hosts: &[], roles: &[] };
+        let leaf = Leaf { principal: &principal, key, hosts: &[], roles: &[], node_key: None };
         let leaf = certificate::leaf(&us.issuing_hub().unwrap(), &leaf, now()).unwrap();
         let chain = vec![leaf, us.chain[1].clone()];
         let forged =
@@ -234,7 +234,7 @@ fn a_hub_speaks_for_its_own_fleet_alone() {
     let principal = Principal::User { name: "mia".to_owned() };
     let key = SecretKey::from_seed([3; 32]).public();
     let hub = IssuingHub { fleet: foreign.hub.fleet, ..fleet.hub.issuing_hub().unwrap() };
-    let leaf = Leaf { principal: &principal, key, hosts: &[], roles: &[] };
+    let leaf = Leaf { principal: &principal, key, hosts: &[], roles: &[], node_key: None };
     let chain = [certificate::leaf(&hub, &leaf, now()).unwrap(), fleet.hub.chain[1].clone()];
     let expected = fleet.hub.fleet;
     let found = foreign.hub.fleet;

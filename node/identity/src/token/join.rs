@@ -399,7 +399,7 @@ fn check_spec(spec: &TokenSpec, now: u64) -> Result<(), MintError> {
 }
 
 /// Returns whether `text` is `host:port`, with a host name, an IPv4 address or an IPv6 address in brackets.
-fn is_address(text: &str) -> bool {
+pub fn is_address(text: &str) -> bool {
     if text.parse::<std::net::SocketAddr>().is_ok_and(|address| address.port() != 0) {
         return true;
     }

@@ -19,7 +19,8 @@ const FILE_MODE: u32 = 0o600;
 ///
 /// A running node writes its state at one moment, and keeps serving. A snapshot holds every event, and no keys unless
 /// you ask for them. A node restored without keys has to join the fleet again with a token. With the keys, any holder
-/// of the file can act as the node.
+/// of the file can act as the node. A snapshot holds no join tokens, and of a node's settings only its names, its
+/// store's engine and a hub's --advertise.
 ///
 /// The restored node gets the events that it wrote after the snapshot back from its peers. Until then it refuses
 /// changes (503), because they would build on an older state.
@@ -89,7 +90,8 @@ fn restore(global: &Global, file: &str, alone: bool) -> Result<(), Failure> {
     bundle_file::read(file, &mut |part| {
         restoration.take(part).map_err(|error| Failure::Refused(error.to_string()))
     })?;
-    let restored = restoration.finish().map_err(|error| Failure::Refused(error.to_string()))?;
+    let (restored, notes) =
+        restoration.finish_with_notes().map_err(|error| Failure::Refused(error.to_string()))?;
     let dir = dir.display();
     let command = if restored.is_hub { "hub" } else { "edge" };
     crate::cli::output::note::note(&format!("{} events of {} are in {dir}", restored.events, restored.maker));
@@ -100,5 +102,6 @@ fn restore(global: &Global, file: &str, alone: bool) -> Result<(), Failure> {
             "It has no keys: start it with `driftless {command} --data-dir {dir} --join @TOKEN`, with a token of a hub."
         )
     });
+    notes.iter().for_each(|note| crate::cli::output::note::note(note));
     Ok(())
 }
