@@ -1,6 +1,7 @@
 //! Lost, stolen, replaced and offline keys.
 
 mod decommission;
+mod fixed_settings;
 mod offline_authority;
 mod rekey;
 mod revocation;

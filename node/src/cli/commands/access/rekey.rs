@@ -32,6 +32,9 @@ pub struct Rekey {
     /// Refuse certificates and tokens signed with the old key at once, because others may have the key
     #[arg(long)]
     pub stolen: bool,
+    /// Move a hub to this region, for which the join token has to be made
+    #[arg(long, value_name = "NAME", requires = "join")]
+    pub region: Option<String>,
 }
 
 impl Rekey {
@@ -43,6 +46,7 @@ impl Rekey {
         match &self.join {
             Some(token) => {
                 let token = Token::parse(&from_file(token)?).map_err(|error| refused(&error))?;
+                self.check_region(&node.role, &token)?;
                 join_again(&dir, &node, &token, self.stolen).await.map_err(|error| refused(&error))?;
             }
             None if node.authority.is_some() => node.rekey_hub(&dir, self.stolen, now_ms() / 1_000)?,
@@ -55,13 +59,30 @@ impl Rekey {
         ));
         Ok(())
     }
+
+    /// Refuses a token that would move a hub to a region that the operator did not ask for.
+    fn check_region(&self, role: &Role, token: &Token) -> Result<(), Failure> {
+        let of_token = &token.spec().region;
+        let wanted = self.region.as_deref().unwrap_or(role.region());
+        match role {
+            Role::Hub { .. } if wanted != of_token => Err(Failure::Refused(format!(
+                "the join token is for the region {of_token:?}, not {wanted:?}: create one with `--region {wanted}`, \
+                 or move the hub with `rekey --region {of_token}`. The token was not used"
+            ))),
+            Role::Edge { .. } if self.region.is_some() => Err(Failure::Usage(
+                "--region moves a hub; for an edge, change spec.region of its site".to_owned(),
+            )),
+            Role::Hub { .. } | Role::Edge { .. } => Ok(()),
+        }
+    }
 }
 
 fn token_needed(role: &Role) -> String {
     let (whose, create) = match role {
-        Role::Hub { .. } => {
-            ("this hub does not hold the fleet's authority: at the hub that does", "--role hub".to_owned())
-        }
+        Role::Hub { region, .. } => (
+            "this hub does not hold the fleet's authority: at the hub that does",
+            format!("--role hub --region {region}"),
+        ),
         Role::Edge { site, .. } => ("an edge needs a token: at a hub", format!("--role edge --site {site}")),
     };
     format!("{whose}, run `driftless token create {create}`, and give the token here with --join @FILE")

@@ -72,6 +72,9 @@ struct Line {
 
 impl Cluster {
     pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+        settings::warn_of_unknown_variables::<Self>();
+        let why = "the namespace of the Lease and the ApplySet is --cluster-namespace";
+        settings::warn_of_ignored(&[("namespace", global.namespace.is_some())], why);
         let dir = data_dir(global);
         let global = Global { data_dir: Some(dir.clone()), ..global.clone() };
         let line = Arc::new(Line { session: watch::Sender::new(Arc::new(Session::open(&global)?)), global });

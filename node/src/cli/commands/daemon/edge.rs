@@ -17,7 +17,8 @@ use crate::cli::failure::Failure;
 
 /// Run an edge
 ///
-/// The first start joins a fleet with a token. Later starts need only the data directory, and no other node.
+/// The first start joins a fleet with a token. It fixes the edge's namespace, site and node name: later starts may
+/// repeat or omit them, and refuse other values. Later starts need no other node.
 ///
 /// Once the edge serves, it prints one line on standard error: ready api=URL quic=ADDR node=NAME. On SIGTERM it
 /// finishes its current work and exits with 0.
@@ -124,12 +125,15 @@ struct File {
 
 impl Edge {
     pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+        settings::warn_of_unknown_variables::<Self>();
+        settings::warn_of_client_options(global);
         let (options, extras) = self.options(global)?;
         run_edge_with(options, extras).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
     }
 
     fn options(self, global: &Global) -> Result<(EdgeOptions, Extras), Failure> {
         let file: File = settings::read(self.daemon.config.as_deref())?;
+        self.warn_of_timers_without_command(&file);
         let dir = global.data_dir.clone().or(file.data_dir).unwrap_or_else(|| data_dir(global));
         let usual = EdgeOptions::new(settings::absolute(dir));
         let timeout = self.on_change_timeout.or(file.on_change_timeout);
@@ -141,6 +145,7 @@ impl Edge {
             self.daemon.content_limit.or(file.content_limit),
             self.daemon.content_keep_free.or(file.content_keep_free),
         )?;
+        extras.namespace = global.namespace.clone();
         extras.check = self.check.or(file.check).map(Check::new);
         if let Some(check) = &mut extras.check {
             check.every =
@@ -176,6 +181,22 @@ impl Edge {
         settings::first_name("site", options.site.as_deref(), &options.data_dir)?;
         settings::first_name("node", options.node.as_deref(), &options.data_dir)?;
         Ok((options, extras))
+    }
+
+    fn warn_of_timers_without_command(&self, file: &File) {
+        let is_set = |flag: &Option<String>, key: &Option<String>| flag.is_some() || key.is_some();
+        if !is_set(&self.on_change, &file.on_change) {
+            let timers = [("on-change-timeout", is_set(&self.on_change_timeout, &file.on_change_timeout))];
+            settings::warn_of_ignored(&timers, "the edge has no --on-change command");
+        }
+        if !is_set(&self.check, &file.check) {
+            let timers = [
+                ("check-every", is_set(&self.check_every, &file.check_every)),
+                ("check-timeout", is_set(&self.check_timeout, &file.check_timeout)),
+                ("check-grace", is_set(&self.check_grace, &file.check_grace)),
+            ];
+            settings::warn_of_ignored(&timers, "the edge has no --check command");
+        }
     }
 }
 

@@ -16,8 +16,8 @@ use crate::cli::failure::Failure;
 
 /// Run a hub
 ///
-/// The first start creates a fleet and its authority, or joins a fleet with a hub's token. Later starts need only the
-/// data directory.
+/// The first start creates a fleet and its authority, or joins a fleet with a hub's token. It fixes the hub's name
+/// and region: later starts may repeat or omit them, and refuse other values.
 ///
 /// Once the hub serves, it prints one line on standard error: ready api=URL quic=ADDR node=NAME. On SIGTERM it
 /// finishes its current work and exits with 0.
@@ -35,7 +35,7 @@ pub struct Hub {
     /// The hub's name, at the first start; the host's unless given
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_NAME")]
     pub name: Option<String>,
-    /// The region that the hub serves, at the first start [default: default]
+    /// The region that the hub serves, at the first start [default: the join token's, or default]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_REGION")]
     pub region: Option<String>,
     /// The address to listen on for QUIC; port 0 takes a free one [default: 0.0.0.0:7420]
@@ -43,7 +43,8 @@ pub struct Hub {
     pub listen: Option<SocketAddr>,
     /// HOST:PORT at which others reach the hub; may be repeated [default: where it listens]
     ///
-    /// Give this option if others reach this machine at an address other than its own.
+    /// Give this option if others reach this machine at an address other than its own. Later starts and
+    /// snapshots keep the value; `auto` returns to the listening address.
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_ADVERTISE", value_delimiter = ',')]
     pub advertise: Vec<String>,
     /// A join token, as @FILE; without one the first start creates a fleet
@@ -75,6 +76,12 @@ struct File {
 
 impl Hub {
     pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
+        settings::warn_of_unknown_variables::<Self>();
+        settings::warn_of_client_options(global);
+        settings::warn_of_ignored(
+            &[("namespace", global.namespace.is_some())],
+            "a hub serves all namespaces",
+        );
         let (options, extras) = self.options(global)?;
         run_hub_with(options, extras).await.map_err(|error| crate::cli::commands::daemon_failure(&error))
     }
@@ -90,6 +97,7 @@ impl Hub {
             self.daemon.content_limit.or(file.content_limit),
             self.daemon.content_keep_free.or(file.content_keep_free),
         )?;
+        extras.is_region_explicit = self.region.is_some() || file.region.is_some();
         let options = HubOptions {
             name: self.name.or(file.name),
             region: self.region.or(file.region).unwrap_or(usual.region),
@@ -105,8 +113,7 @@ impl Hub {
             data_dir: usual.data_dir,
         };
         settings::first_name("name", options.name.as_deref(), &options.data_dir)?;
-        // A hub that joins takes its region from the token.
-        settings::first_name("region", options.join.is_none().then_some(&options.region), &options.data_dir)?;
+        settings::first_name("region", Some(&options.region), &options.data_dir)?;
         Ok((options, extras))
     }
 }

@@ -15,6 +15,7 @@ use driftless_format::time::parse_duration;
 use driftless_identity::NodeIdentity;
 use serde::de::DeserializeOwned;
 
+use crate::cli::arguments::Global;
 use crate::cli::failure::Failure;
 
 /// Largest token file, in bytes.
@@ -71,24 +72,30 @@ pub(in crate::cli::commands) fn read<T: DeserializeOwned + Default>(
     toml::from_str(&text).map_err(|error| Failure::Usage(format!("{shown}: {error}")))
 }
 
-/// Returns the join token: the content of `@FILE`, or the argument itself. The node needs it only at its first start,
-/// so later starts do not read the file.
+/// Returns the join token: the content of `@FILE`, or the argument itself. Later starts only compare it with the
+/// node's identity, so its file may be gone by then.
 pub(in crate::cli::commands) fn join_token(
     given: Option<String>,
     data_dir: &Path,
 ) -> Result<Option<String>, Failure> {
     let Some(given) = given else { return Ok(None) };
     if NodeIdentity::exists(data_dir) {
-        return Ok(None);
+        // Reading a pipe could block for ever.
+        let is_readable = given.strip_prefix('@').is_none_or(|file| Path::new(file).is_file());
+        return Ok(is_readable.then(|| read_token(given).ok()).flatten());
     }
-    let Some(file) = given.strip_prefix('@') else { return Ok(Some(given)) };
+    read_token(given).map(Some)
+}
+
+fn read_token(given: String) -> Result<String, Failure> {
+    let Some(file) = given.strip_prefix('@') else { return Ok(given) };
     let failed = |source| Failure::io("read the token in", file, source);
     let size = std::fs::metadata(file).map_err(failed)?.len();
     if size > TOKEN_BYTES_MAX {
         return Err(Failure::Usage(format!("{file} has {size} bytes and is no token")));
     }
     let text = text::read_file(file).map_err(failed)?;
-    Ok(Some(text.trim().to_owned()))
+    Ok(text.trim().to_owned())
 }
 
 /// Parses the limits of content from flags or a settings file.
@@ -122,7 +129,7 @@ pub(in crate::cli::commands) fn duration(
     }
 }
 
-/// Refuses a name that the first start would keep for good. Later starts do not read it.
+/// Refuses a name that the first start would keep for good. Later starts compare it with the identity.
 pub(in crate::cli::commands) fn first_name(
     setting: &str,
     name: Option<&str>,
@@ -134,10 +141,44 @@ pub(in crate::cli::commands) fn first_name(
 
 /// Returns the given list, or the settings file's if the given one is empty. Commas divide entries, as in a flag.
 pub(in crate::cli::commands) fn list(given: Vec<String>, file: Option<Vec<String>>) -> Vec<String> {
-    if given.is_empty() {
-        file.iter().flatten().flat_map(|entry| entry.split(',')).map(str::to_owned).collect()
-    } else {
-        given
+    let entries = |list: &[String]| -> Vec<String> {
+        let entries = list.iter().flat_map(|entry| entry.split(',')).map(str::trim);
+        entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
+    };
+    Some(entries(&given))
+        .filter(|given| !given.is_empty())
+        .unwrap_or_else(|| entries(&file.unwrap_or_default()))
+}
+
+/// Logs a warning for each of `settings` that is set, because it has no effect. Refusing them would stop nodes whose
+/// unit files have always had them.
+pub(in crate::cli::commands) fn warn_of_ignored(settings: &[(&str, bool)], why: &str) {
+    for (name, _) in settings.iter().filter(|(_, is_set)| *is_set) {
+        tracing::warn!("--{name} is ignored: {why}");
+    }
+}
+
+/// Logs a warning for each option of the client commands that a hub or an edge was given.
+pub(in crate::cli::commands) fn warn_of_client_options(global: &Global) {
+    let options = [
+        ("kubeconfig", global.kubeconfig.is_some()),
+        ("context", global.context.is_some()),
+        ("server", global.server.is_some()),
+    ];
+    warn_of_ignored(&options, "it selects the node for client commands");
+}
+
+/// Logs a warning for each `DRIFTLESS_*` variable that the command `T` does not read, such as a misspelt one.
+pub(in crate::cli::commands) fn warn_of_unknown_variables<T: Args>() {
+    let command = T::augment_args(Global::augment_args(clap::Command::new("daemon")));
+    for (name, value) in std::env::vars_os() {
+        let is_read = command.get_arguments().any(|argument| argument.get_env() == Some(&*name));
+        let name = name.to_string_lossy();
+        // Kubernetes sets such variables for each Service whose name begins with `driftless`.
+        let is_service_link = name.contains("_SERVICE_") || name.contains("_PORT");
+        if name.starts_with("DRIFTLESS_") && !is_read && !is_service_link && !value.is_empty() {
+            tracing::warn!("{name} is ignored: this command has no such setting");
+        }
     }
 }
 
@@ -152,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_from_its_file_at_the_first_start_alone() {
+    fn only_the_first_start_needs_the_token_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
         std::fs::write(&file, "dft1.abc\n").unwrap();
