@@ -1,5 +1,6 @@
 //! Rights and credentials.
 
+mod namespaces;
 mod people;
 mod revoked;
 mod rights;

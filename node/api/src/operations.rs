@@ -5,6 +5,7 @@ pub(crate) mod content;
 pub(crate) mod digest;
 pub(crate) mod people;
 pub(crate) mod registry;
+pub(crate) mod status;
 pub(crate) mod tokens;
 pub(crate) mod verify;
 
@@ -23,9 +24,6 @@ use super::{Api, Caller, Operation, Voucher};
 
 pub(crate) type Answer = Result<Json<Value>, StatusError>;
 
-/// Number of changes in the status of the fleet.
-const CHANGES_SHOWN: usize = 5;
-
 /// `GET /v1/whoami`.
 pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Json<Value> {
     let may_write = caller.may_write(api.local());
@@ -37,22 +35,6 @@ pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<
         "node": api.local().node,
         "fleet": api.local().fleet.to_string(),
     }))
-}
-
-/// `GET /v1/status`.
-pub(crate) async fn status(State(api): State<Api>) -> Answer {
-    let Json(mut status) = operate(&api, Operation::Status).await?;
-    let [drift, by_content, apps] = crate::http::metrics::sites::states(&api).await?;
-    status["drift"] = drift;
-    status["apps"] = apps;
-    status["content"] = content::summary(&api).await?;
-    status["content"]["sites"] = by_content;
-    status["rollouts"] = crate::fleet::rollouts::progress::open(&api).await?.into();
-    // Only hubs know of other sites.
-    if api.local().site.is_none() {
-        status["changes"] = api.progress(CHANGES_SHOWN).await?.into();
-    }
-    Ok(Json(status))
 }
 
 /// `GET /v1/peers`.

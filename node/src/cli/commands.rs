@@ -99,7 +99,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Edge(command) => done(command.run(&global).await),
         Command::Cluster(command) => done(command.run(&global).await),
         Command::Token(command) => done(command.run(&session()?).await),
-        Command::Access(command) => done(command.run(&session()?).await),
+        Command::Access(command) => done(command.run(&session()?, global.namespace.as_deref()).await),
         Command::Revoke(command) => done(command.run(&session()?).await),
         Command::Rekey(command) => done(command.run(&global).await),
         Command::Site(command) => done(command.run(&session()?).await),

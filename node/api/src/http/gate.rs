@@ -84,7 +84,7 @@ fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>)
     }
     Form::wanted(&request)?;
     check_staleness(api, request.uri())?;
-    let share = api.0.callers.take(caller.name.clone(), "requests");
+    let share = api.0.callers.take(caller.quota_key(), "requests");
     let share = share.ok_or_else(|| {
         StatusError::too_many_requests(&format!(
             "this node answers one caller {REQUESTS_PER_CALLER_MAX} requests at a time"

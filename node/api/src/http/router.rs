@@ -11,7 +11,7 @@ use crate::fleet::{listing, pulse, rollouts, site_details};
 use crate::history::{self, audit, blame, changes, conflicts, revert};
 use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
-use crate::operations::{self, bundle, content, digest, people, tokens, verify};
+use crate::operations::{self, bundle, content, digest, people, status, tokens, verify};
 use crate::propagation::{progress, trace};
 use crate::resolution::{active, cluster, impact, render, resolve, spread, why};
 
@@ -109,7 +109,7 @@ fn reading(routes: Routes) -> Routes {
     routes
         .get("/v1/whoami", Credential, operations::whoami)
         .get("/v1/digest", Credential, digest::digest)
-        .get("/v1/status", Glance, operations::status)
+        .get("/v1/status", Glance, status::status)
         .get("/v1/peers", Everywhere(Read), operations::peers)
         .get("/v1/changes", Everywhere(Read), changes::changes)
         .get("/v1/progress", Everywhere(Read), progress::recent)

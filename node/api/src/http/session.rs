@@ -33,7 +33,8 @@ pub(crate) struct Sessions(Mutex<BTreeMap<[u8; 32], Arc<Session>>>);
 
 #[derive(Clone)]
 struct Session {
-    name: String,
+    /// The [`Caller::quota_key`] of the session's user.
+    quota_key: String,
     credential: Holder,
     expires_ms: u64,
 }
@@ -57,11 +58,11 @@ pub(super) async fn begin(
             // A program that embeds the node calls without a server, and names the caller itself.
             let credential =
                 stop.and_then(|stop| stop.holder()).unwrap_or_else(|| Arc::new(move || Some(known.clone())));
-            Session { name: caller.name.clone(), credential, expires_ms: api.now_ms() + LIFETIME_MS }
+            Session { quota_key: caller.quota_key(), credential, expires_ms: api.now_ms() + LIFETIME_MS }
         }
     };
     all.retain(|_, other| api.now_ms() < other.expires_ms);
-    let own = || all.iter().filter(|(_, other)| other.name == caller.name);
+    let own = || all.iter().filter(|(_, other)| other.quota_key == session.quota_key);
     let oldest = own().min_by_key(|(_, other)| other.expires_ms).map(|(key, _)| *key);
     if let Some(oldest) = oldest.filter(|_| own().count() >= SESSIONS_PER_CALLER_MAX) {
         all.remove(&oldest);

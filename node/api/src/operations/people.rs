@@ -17,7 +17,7 @@ pub enum PeopleOperation {
     List,
     /// Revoke every credential of a person or program.
     Revoke {
-        /// Name of the person or program.
+        /// Name of the person or program. `NAME@NAMESPACE` means only the credentials that give access there.
         name: String,
         /// Name of the caller.
         by: String,
@@ -41,12 +41,18 @@ pub(crate) async fn list(State(api): State<Api>, Extension(caller): Extension<Ca
     Ok(Json(answer))
 }
 
-/// `DELETE /v1/access/{name}`.
+/// `DELETE /v1/access/{name}[?namespace=NAMESPACE]`: with a namespace, users of that name in other namespaces keep
+/// their access.
 pub(crate) async fn revoke(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
+    uri: Uri,
 ) -> Answer {
+    let name = match request::namespace(&uri)? {
+        Some(namespace) => format!("{name}@{namespace}"),
+        None => name,
+    };
     let operation = PeopleOperation::Revoke { name, by: caller.name };
     api.backend().people(operation).await.map(Json)
 }

@@ -9,8 +9,9 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
-use driftless_identity::ADMIN_NAME;
-use driftless_identity::caller::Right;
+use driftless_identity::caller::{Right, namespace_of_role};
+use driftless_identity::{ADMIN_NAME, Issued};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{Answer, check_authority, operate};
@@ -43,7 +44,7 @@ pub(crate) async fn create(
         Reach::In(namespaces) => {
             namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
             if let Some(user) = request["user"].as_str() {
-                check_name(&api, &caller, user).await?;
+                check_name(&api, &caller, user, &namespaces).await?;
             }
         }
         reach => {
@@ -84,19 +85,26 @@ fn check(api: &Api, caller: &Caller, namespace: Option<&str>) -> Result<(), Stat
         .map_err(|why| StatusError::forbidden(named, &why))
 }
 
-/// Refuses a name whose holder has credentials beyond the namespaces that the caller administers. History
-/// would show that name for the token's writes.
-async fn check_name(api: &Api, caller: &Caller, user: &str) -> Result<(), StatusError> {
+/// Refuses a name whose holder has access to one of the token's namespaces, and also rights that the caller does not
+/// administer. History would show that name for the token's writes. A user of that name in other namespaces is no
+/// conflict, so no namespace can take a name away from another.
+async fn check_name(
+    api: &Api,
+    caller: &Caller,
+    user: &str,
+    namespaces: &BTreeSet<String>,
+) -> Result<(), StatusError> {
     if caller.may_administer(api.local()).is_ok() {
         return Ok(());
     }
     let known = api.backend().people(PeopleOperation::List).await?;
-    let is_beyond = |role: &Value| {
-        let namespace = role.as_str().and_then(|role| role.split_once('@')).map(|(_, namespace)| namespace);
-        caller.may(Right::Administer, namespace).is_err()
+    let known = Vec::<Issued>::deserialize(&known["credentials"]).map_err(StatusError::internal)?;
+    let overlaps = |role: &String| namespace_of_role(role).is_none_or(|at| namespaces.contains(at));
+    let is_beyond = |role: &String| caller.may(Right::Administer, namespace_of_role(role)).is_err();
+    let conflicts = |other: &Issued| {
+        other.user == user && other.roles.iter().any(overlaps) && other.roles.iter().any(is_beyond)
     };
-    let mut known = known["credentials"].as_array().into_iter().flatten().filter(|row| row["user"] == user);
-    if user != ADMIN_NAME && !known.any(|row| row["roles"].as_array().into_iter().flatten().any(is_beyond)) {
+    if user != ADMIN_NAME && !known.iter().any(conflicts) {
         return Ok(());
     }
     let why = format!(

@@ -156,6 +156,18 @@ impl Api {
         Ok(progress.iter().take(limit).map(|progress| progress.to_json(now_ms)).collect())
     }
 
+    /// Returns the progress of the newest changes that a caller may read, in the format of [`Api::progress`].
+    pub(crate) async fn readable_progress(
+        &self,
+        caller: &Caller,
+        limit: usize,
+    ) -> Result<Vec<Value>, StatusError> {
+        let events = self.recent_changes().await?.into_iter().map(|entry| entry.event);
+        let readable =
+            events.filter(|event| caller.may_read_document(self.local(), &event.header().document).is_ok());
+        activity::shared_count(self, readable.take(limit).collect()).await
+    }
+
     async fn recent_progress(&self, limit: usize) -> Result<Arc<Vec<Progress>>, StatusError> {
         let now_ms = self.now_ms();
         let entries = self.recent_changes().await?;

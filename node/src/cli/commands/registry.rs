@@ -13,6 +13,7 @@ use driftless_format::time::{parse_duration, rfc3339};
 use serde_json::json;
 
 use self::settings::{Client, Settings};
+use super::access::pull_user::pull_user;
 use super::access::token::from_file;
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
@@ -121,7 +122,7 @@ impl SettingsFor {
     async fn new_token(&self, session: &Session) -> Result<String, Failure> {
         let ttl_ms = parse_duration(&self.ttl)
             .ok_or_else(|| Failure::Usage(format!("--ttl: {:?} is no duration such as 90d", self.ttl)))?;
-        let user = format!("pull-{}", self.site.as_ref().unwrap_or(&session.namespace));
+        let user = pull_user(&session.namespace, self.site.as_ref().unwrap_or(&session.namespace));
         let request = json!({"user": user, "roles": [format!("viewer@{}", session.namespace)], "ttlSeconds": ttl_ms / 1_000});
         let answer = session.post(&Query::new("/v1/tokens"), &request).await.inspect_err(|_| {
             note("The client needs an access token. Run this at a hub as an administrator, or give one with --token.");

@@ -151,14 +151,21 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
 }
 
 /// Counts the sites by their drift now and by their content, and the apps of their clusters by state.
-pub(crate) async fn states(api: &Api) -> Result<[Value; 3], StatusError> {
-    let counts = count(api).await?;
+///
+/// With `reader`, a namespace and a site, it counts that namespace and names only the failed apps of that site.
+pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<[Value; 3], StatusError> {
+    let mut counts = count(api, reader.map(|(namespace, _)| namespace)).await?;
+    counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app["site"] == site));
     let apps = json!({"states": counts.by_app_state(), "failed": counts.failed_apps});
     Ok([json!(counts.by_drift()), json!(counts.by_content()), apps])
 }
 
-async fn count(api: &Api) -> Result<Counts, StatusError> {
-    if api.local().site.is_some() { of_own_site(api).await } else { of_fleet(api).await }
+async fn count(api: &Api, namespace: Option<&str>) -> Result<Counts, StatusError> {
+    match &api.local().site {
+        Some((own, _)) if namespace.is_some_and(|namespace| namespace != own) => Ok(Counts::default()),
+        Some(_) => of_own_site(api).await,
+        None => of_fleet(api, namespace.map(str::to_owned)).await,
+    }
 }
 
 async fn counts(api: &Api) -> Result<Counts, StatusError> {
@@ -171,7 +178,7 @@ async fn counts(api: &Api) -> Result<Counts, StatusError> {
     if let Some(last) = last().as_ref().filter(|last| is_current(last)) {
         return Ok(last.counts.clone());
     }
-    let counts = count(api).await?;
+    let counts = count(api, None).await?;
     let rests_until = Instant::now() + (began.elapsed() * REST).min(REST_MAX);
     *last() = Some(Counted { counts: counts.clone(), rests_until, position });
     Ok(counts)
@@ -179,8 +186,8 @@ async fn counts(api: &Api) -> Result<Counts, StatusError> {
 
 /// Counts the sites of a hub. The hub resolves only the sites that changed since the last request, unless it
 /// has too many namespaces to remember.
-async fn of_fleet(api: &Api) -> Result<Counts, StatusError> {
-    let sites = api.read(|held| held.names(Kind::Site, None, &Default::default())).await?;
+async fn of_fleet(api: &Api, only: Option<String>) -> Result<Counts, StatusError> {
+    let sites = api.read(move |held| held.names(Kind::Site, only.as_deref(), &Default::default())).await?;
     let namespaces: BTreeSet<&str> = sites.iter().map(|site| site.namespace()).collect();
     let mut counts = Counts::default();
     for namespace in namespaces {

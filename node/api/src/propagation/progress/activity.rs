@@ -27,7 +27,7 @@ const SHOWN_MAX: usize = 8;
 
 /// The last count. Many open pages ask for it at once, and share it.
 #[derive(Default)]
-pub(crate) struct LastCount(tokio::sync::Mutex<Option<(Instant, Vec<EventId>, Value)>>);
+pub(crate) struct LastCount(tokio::sync::Mutex<Option<(Instant, Vec<EventId>, Vec<Value>)>>);
 
 #[derive(Deserialize)]
 struct Question {
@@ -57,7 +57,6 @@ pub(crate) async fn activity(
         .map(|open| &open["name"])
         .take(SHOWN_MAX)
         .collect();
-    let mut last = api.0.activity.0.lock().await;
     let events: Vec<Arc<Event>> = api
         .recent_changes()
         .await?
@@ -66,6 +65,12 @@ pub(crate) async fn activity(
         .filter(is_shown)
         .take(SHOWN_MAX)
         .collect();
+    Ok(Json(json!({"rollouts": open, "changes": shared_count(&api, events).await?})))
+}
+
+/// Returns the progress of these events. Requests for the same events within a second share one count.
+pub(super) async fn shared_count(api: &Api, events: Vec<Arc<Event>>) -> Result<Vec<Value>, StatusError> {
+    let mut last = api.0.activity.0.lock().await;
     let ids: Vec<EventId> = events.iter().map(|event| event.id()).collect();
     let changes = match &*last {
         Some((at, known, changes)) if *known == ids && at.elapsed() < Duration::from_millis(KEPT_MS) => {
@@ -73,8 +78,8 @@ pub(crate) async fn activity(
         }
         _ => {
             let begun = Instant::now();
-            let counted = count(&api, events, &LabelSelector::default()).await?;
-            let changes: Value = counted.iter().map(|progress| progress.to_json(api.now_ms())).collect();
+            let counted = count(api, events, &LabelSelector::default()).await?;
+            let changes: Vec<Value> = counted.iter().map(|progress| progress.to_json(api.now_ms())).collect();
             // A hub that does not answer makes a count slow. The waiting requests must not each repeat it.
             let at =
                 if begun.elapsed() > Duration::from_millis(KEPT_MS / 2) { Instant::now() } else { begun };
@@ -82,7 +87,7 @@ pub(crate) async fn activity(
             changes
         }
     };
-    Ok(Json(json!({"rollouts": open, "changes": changes})))
+    Ok(changes)
 }
 
 impl Api {

@@ -1,10 +1,16 @@
 //! `access` lists the credentials of people and programs, and revokes them.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::human_duration;
+use driftless_identity::Issued;
+use driftless_identity::caller::namespace_of_role;
+use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::pull_user::{self, pull_user};
 use crate::cli::client::context::Session;
 use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
@@ -22,7 +28,8 @@ use crate::cli::output::{Output, print, render_objects};
 #[command(after_help = "\
 Examples:
   driftless access list
-  driftless access revoke mia")]
+  driftless access revoke mia
+  driftless access revoke ci -n acme")]
 pub enum Access {
     /// Show valid certificates and tokens: their owner, roles, expiry and last use
     List(List),
@@ -31,6 +38,10 @@ pub enum Access {
     /// Connected hubs refuse the credentials at once. A disconnected site refuses them after it next reaches a hub.
     /// Credentials made later are valid. Every hub calls its own operator admin, and that operator keeps access at
     /// their own hub.
+    ///
+    /// With --namespace, only the credentials that give access to that namespace are revoked, including fleet-wide
+    /// ones. Users of the same name in other namespaces keep their access. pull-SITE stands for the token that
+    /// `registry settings` made for the site.
     Revoke {
         /// The name, as `access list` shows it
         name: String,
@@ -49,25 +60,65 @@ pub struct List {
 }
 
 impl Access {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    /// Runs the command. `namespace` is the one that the user named explicitly.
+    pub(in crate::cli) async fn run(self, session: &Session, namespace: Option<&str>) -> Result<(), Failure> {
         match self {
             Self::List(list) => list.run(session).await,
-            Self::Revoke { name } => {
-                let answer = session.delete(&Query::new("/v1/access").segment(&name)).await?;
-                let known = answer["credentials"].as_u64().unwrap_or_default();
-                if known == 0 {
-                    crate::cli::output::note::note(&format!(
-                        "This hub lists no credentials of {name}. Check the name: only those that another hub issued have ended."
-                    ));
-                }
-                let known = if known == 1 {
-                    "1 credential was".to_owned()
-                } else {
-                    format!("{known} credentials were")
-                };
-                print::out(&format!("{name} has no access any more ({known} known here)\n"))
-            }
+            Self::Revoke { name } => revoke(session, &name, namespace).await,
         }
+    }
+}
+
+async fn revoke(session: &Session, name: &str, namespace: Option<&str>) -> Result<(), Failure> {
+    let qualified = qualified_pull_user(session, name, namespace).await?;
+    let (mut known, mut scope) = (0, String::new());
+    for user in std::iter::once(name).chain(qualified.as_deref()) {
+        let path = Query::new("/v1/access").segment(user).with_some("namespace", namespace);
+        let answer = session.delete(&path).await?;
+        known += answer["credentials"].as_u64().unwrap_or_default();
+        // A hub of an older release ignores the namespace, and its answer has none.
+        scope = answer["namespace"].as_str().map(|at| format!(" to namespace {at}")).unwrap_or_default();
+    }
+    if known == 0 {
+        crate::cli::output::note::note(&format!(
+            "This hub lists no credentials of {name}. Check the name: only those that another hub issued have ended."
+        ));
+    }
+    let known = if known == 1 { "1 credential was".to_owned() } else { format!("{known} credentials were") };
+    let alias = qualified.map(|user| format!(" ({user})")).unwrap_or_default();
+    print::out(&format!("{name}{alias} has no access{scope} any more ({known} known here)\n"))
+}
+
+/// Returns the qualified name for which `pull-SITE` also stands: see [`pull_user`]. Without a namespace, it
+/// refuses a name that matches the sites of several namespaces.
+async fn qualified_pull_user(
+    session: &Session,
+    name: &str,
+    namespace: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    let Some(site) = name.strip_prefix(pull_user::PREFIX) else { return Ok(None) };
+    let qualified = |namespace: &str| Some(pull_user(namespace, site)).filter(|user| user != name);
+    if let Some(namespace) = namespace {
+        return Ok(qualified(namespace));
+    }
+    let listed = session.get(&Query::new("/v1/access")).await?;
+    let known = Vec::<Issued>::deserialize(&listed["credentials"])
+        .map_err(|error| Failure::answer("access list", error.to_string()))?;
+    let (mut exact, mut all) = (BTreeSet::new(), BTreeSet::new());
+    for credential in &known {
+        for at in credential.roles.iter().filter_map(|role| namespace_of_role(role)) {
+            exact.extend((credential.user == name).then_some(at));
+            all.extend((credential.user == name || credential.user == pull_user(at, site)).then_some(at));
+        }
+    }
+    match Vec::from_iter(all)[..] {
+        _ if exact.iter().eq(&["default"]) => Ok(None),
+        [] => Ok(None),
+        [only] => Ok(qualified(only)),
+        ref several => Err(Failure::Refused(format!(
+            "{name} exists in the namespaces {}: choose one with --namespace. Nothing was revoked.",
+            several.join(", ")
+        ))),
     }
 }
 
