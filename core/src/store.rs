@@ -15,6 +15,7 @@
 
 pub mod conformance;
 mod disk;
+mod durability;
 mod error;
 mod fault_injection;
 mod free_space;
@@ -27,6 +28,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 pub use disk::{BACKGROUND_MS, DiskOptions, DiskStore, STORE_FORMAT, StoreEngine, UnknownEngine};
+pub use durability::PowerLossRisk;
 pub use error::{NoRoom, StoreError};
 pub use fault_injection::{FailureRates, FaultCounts, FaultyStore, StoreFault};
 pub use free_space::DiskRoom;
@@ -80,8 +82,16 @@ pub trait Store: Send + 'static {
 
     /// Returns once every applied batch would survive a loss of power.
     ///
-    /// Costs next to nothing if the owner applied nothing since the last flush.
+    /// Costs next to nothing if the owner applied nothing since the last flush. The guarantee depends on the file
+    /// system: see [`power_loss_risk`](Store::power_loss_risk).
     fn flush(&mut self) -> Result<(), StoreError>;
+
+    /// Returns why flushed batches may not survive a power loss on this file system.
+    ///
+    /// The default implementation, for adapters without files, returns `None`.
+    fn power_loss_risk(&self) -> Option<PowerLossRisk> {
+        None
+    }
 
     /// Returns the live bytes of the store and its size on disk. Both are 0 for stores in memory.
     fn space(&self) -> Space;
@@ -133,6 +143,10 @@ impl<S: Store + ?Sized> Store for Box<S> {
 
     fn flush(&mut self) -> Result<(), StoreError> {
         (**self).flush()
+    }
+
+    fn power_loss_risk(&self) -> Option<PowerLossRisk> {
+        (**self).power_loss_risk()
     }
 
     fn space(&self) -> Space {

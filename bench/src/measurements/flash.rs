@@ -8,17 +8,14 @@
 //! If the directory has its own device, the table shows the bytes that the device took. They include the file
 //! system's journal.
 //!
-//! Syncs are counted between the replica and its store, which makes one `fdatasync` for each. The thread of sled adds
-//! its own syncs at its configured interval.
+//! Syncs are counted between the replica and its store, which makes one `fdatasync` for each.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use driftless_core::replica::{ChangeRequest, CheckpointPolicy, Write};
-use driftless_core::store::{
-    BACKGROUND_MS, Batch, DiskStore, Order, Space, Store, StoreEngine, StoreError, Visit,
-};
+use driftless_core::store::{Batch, DiskStore, Order, Space, Store, StoreEngine, StoreError, Visit};
 use driftless_core::testing;
 
 use super::soak::{MINUTES_PER_DAY, MINUTES_PER_SETTLING, SITE, idle, inventory, machine, scope};
@@ -38,8 +35,6 @@ const TIMES_MAX: f64 = 20.0;
 const BLOCK_BYTES: u64 = 4_096;
 /// Most syncs a minute for an idle edge.
 const IDLE_SYNCS_MAX: f64 = 2.0;
-/// Syncs a minute by sled's own thread, independent of load.
-const SLED_SYNCS: f64 = 60_000.0 / BACKGROUND_MS as f64;
 /// Days before the measured one. They make checkpoints due, and covered events that the store can drop.
 const DAYS_BEFORE: usize = 3;
 
@@ -65,8 +60,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
         let day = day(options, burst)?;
         let written = day.written.given + day.syncs * BLOCK_BYTES;
         let times = written as f64 / day.event_bytes as f64;
-        let own_syncs = if options.store == Some(StoreEngine::Redb) { 0.0 } else { SLED_SYNCS };
-        let idle_syncs = day.idle_syncs as f64 / day.idle_minutes as f64 + own_syncs;
+        let idle_syncs = day.idle_syncs as f64 / day.idle_minutes as f64;
         let bytes = [day.event_bytes as f64, written as f64, times];
         let others = [day.syncs as f64, idle_syncs, day.written.pages as f64];
         let values = bytes.into_iter().chain(others).map(Some);
@@ -143,7 +137,7 @@ fn day(options: &Options, burst: usize) -> anyhow::Result<Day> {
             day.idle_minutes += 1;
         }
     }
-    // This flush writes the data that sled holds back for its thread.
+    // This flush writes the data that the store still buffers.
     edge.flush_store()?;
     day.written = written(std::process::id())?.since(written_before);
     day.device_bytes = device_bytes(scratch.path())?.zip(device_before).map(|(after, before)| after - before);

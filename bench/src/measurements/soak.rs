@@ -47,9 +47,6 @@ const CHANGES_BEFORE: usize = 64;
 const MINUTES_PER_START: usize = 180;
 /// The start of virtual time, in milliseconds since 1970.
 const BEGIN_MS: u64 = 1_700_000_000_000;
-/// The interval of sled's thread. A virtual minute takes about this long, so the thread runs as often per minute as
-/// in a real one.
-const BACKGROUND_MS: u64 = 10;
 const MIB: f64 = (1 << 20) as f64;
 
 /// The length of the run, and the number of machines.
@@ -134,7 +131,7 @@ struct Node {
 impl Node {
     /// Opens a node. `engine` applies to a new store, and an existing store keeps its own.
     fn open(dir: PathBuf, engine: Option<StoreEngine>, key: u16) -> anyhow::Result<Self> {
-        let options = DiskOptions { engine, background_ms: BACKGROUND_MS, ..DiskOptions::default() };
+        let options = DiskOptions { engine, ..DiskOptions::default() };
         let store = DiskStore::open(&dir, options)?;
         let replica = match key {
             SITE => testing::open_site(store, key, BEGIN_MS),

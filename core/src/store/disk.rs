@@ -3,7 +3,9 @@
 //! This module adds the guarantees that the engines lack:
 //!
 //! - **Durability.** A flush returns once the device has everything. No panic of an engine escapes
-//!   (`disk/engine.rs`, with one file below it for each engine).
+//!   (`disk/engine.rs`, with one file below it for each engine). Where the file system cannot guarantee that, the
+//!   store reports a [`PowerLossRisk`] (`disk/file_system.rs`).
+//! - **Safe recovery.** Opening a damaged store leaves it unchanged, or backs it up first (`disk/recovery.rs`).
 //! - **Cheap flushes.** A small flush is one write and one sync of a journal (`disk/journal.rs`).
 //! - **Integrity.** Every record carries a checksum over its key and value (`disk/record.rs`).
 //! - **Large values.** Sled moves large pages into files that our flush does not sync. This module therefore
@@ -18,20 +20,21 @@
 //!   (`disk/migrate.rs`).
 //!
 //! This module does not detect damage that makes an engine miss single pages. Such records read as absent, or
-//! as an older version of themselves. A flipped bit can cause that. With sled, a loss of power can cause it
-//! too, on a device that reorders writes. It happens if sled has just reused the place of a page that it
-//! moved. The chains of events and the comparison with peers reveal such losses.
+//! as an older version of themselves. A flipped bit can cause that. The chains of events and the comparison with
+//! peers reveal such losses.
 
 mod compact;
 mod device;
 mod directory;
 mod durable_watermark;
 mod engine;
+mod file_system;
 mod files;
 mod generation;
 mod journal;
 mod migrate;
 mod record;
+mod recovery;
 
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
@@ -41,7 +44,7 @@ use self::directory::Directory;
 use self::engine::Change;
 use self::generation::{Generation, Sizes};
 use self::record::Head;
-use super::{Batch, Order, Rewriting, Space, Store, StoreError, Visit};
+use super::{Batch, Order, PowerLossRisk, Rewriting, Space, Store, StoreError, Visit};
 
 pub use self::directory::STORE_FORMAT;
 pub use self::engine::{BACKGROUND_MS, StoreEngine, UnknownEngine};
@@ -57,11 +60,10 @@ pub struct DiskOptions {
     pub cache_bytes: u64,
     /// Opens a store that lost acknowledged flushes, and accepts its remaining records as complete.
     ///
-    /// A node may use this only if it fetches the lost events from its peers before it writes.
+    /// A node may use this only if it fetches the lost events from its peers before it writes. The store is
+    /// backed up first, which needs disk space for a copy.
     pub accept_loss: bool,
-    /// Interval in milliseconds at which sled's thread writes, collects garbage and syncs.
-    ///
-    /// Only simulations with their own clock need another value than [`BACKGROUND_MS`].
+    /// Has no effect, because sled runs without its background thread. It remains for programs that set it.
     pub background_ms: u64,
 }
 
@@ -85,9 +87,8 @@ const WRITTEN_TIMES: u64 = 4;
 
 /// Keeps records in a directory of its own.
 ///
-/// The store is made for small batches. Sled does not evict the pages of a batch before a flush. Sixteen
-/// values of 8 MiB, one after the other, took 238 MiB until the store closed. Equal bytes in batches of eight
-/// 8 KB records took 21 MiB.
+/// The store is made for small batches. With sled, a batch takes about four times its size in memory while the
+/// journal holds it.
 ///
 /// Dropping the store closes it, and logs a failure. [`close`](DiskStore::close) returns it.
 #[derive(Debug)]
@@ -126,9 +127,11 @@ impl DiskStore {
                 "the store was migrated to a new format; the old store is kept as a backup, for a return to the earlier version"
             );
         }
-        directory.remove_others()?;
-        let held = Generation::open(&directory.files(), engine, &options)?;
+        let held = recovery::open_current(&directory, &options)?;
         directory.sync()?;
+        if let Some(risk) = held.power_loss_risk() {
+            tracing::warn!("{risk}");
+        }
         Ok(DiskStore {
             held,
             rewrite: None,
@@ -154,10 +157,10 @@ impl DiskStore {
         Ok(Some(backup))
     }
 
-    /// Returns the backups that migrations of format or engine left in a directory.
+    /// Returns the backups that migrations, and recoveries of a damaged store, left in a directory.
     ///
-    /// Each backup is a whole store for the version that wrote it. Operators may remove backups that they do
-    /// not need.
+    /// The backup of a migration is a whole store for the version that wrote it. Operators may remove backups that
+    /// they do not need.
     pub fn backups(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
         migrate::backups(dir)
     }
@@ -378,6 +381,10 @@ impl Store for DiskStore {
 
     fn flush(&mut self) -> Result<(), StoreError> {
         self.poisoning(|store| store.held.flush())
+    }
+
+    fn power_loss_risk(&self) -> Option<PowerLossRisk> {
+        self.held.power_loss_risk().cloned()
     }
 
     fn space(&self) -> Space {

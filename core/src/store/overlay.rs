@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
-use super::{Batch, Order, Space, Store, StoreError, Visit, scan_around};
+use super::{Batch, Order, PowerLossRisk, Space, Store, StoreError, Visit, scan_around};
 
 /// Keeps changes in memory, and reads unchanged records from the store below. Its memory grows with the
 /// changes.
@@ -95,6 +95,10 @@ impl<S: Store> Store for OverlayStore<S> {
 
     fn flush(&mut self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    fn power_loss_risk(&self) -> Option<PowerLossRisk> {
+        self.below.power_loss_risk()
     }
 
     fn space(&self) -> Space {

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{Batch, Order, Space, Store, StoreError, Visit};
+use super::{Batch, Order, PowerLossRisk, Space, Store, StoreError, Visit};
 
 /// One entry of an [`OperationLog`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,6 +147,10 @@ impl<S: Store> Store for RecordingStore<S> {
             self.inner.flush()
         };
         self.record(Operation::Flush, result)
+    }
+
+    fn power_loss_risk(&self) -> Option<PowerLossRisk> {
+        self.inner.power_loss_risk()
     }
 
     fn space(&self) -> Space {

@@ -5,7 +5,8 @@ use std::io::Write as _;
 
 /// Reports that the calling test is skipped because the machine lacks `need`.
 ///
-/// `need` is the name of a program, or one of `data`, `mount`, `netns`, `ptrace` and `root`.
+/// `need` is the name of a program, or one of `data`, `fuse-loop`, `mount`, `netns`, `ptrace`, `root` and
+/// `sync-attribute`.
 ///
 /// The function prints the report. It also appends need, test and reason, separated by tabs, to the file that
 /// `DRIFTLESS_SKIPPED` names. CI reads this file, and fails if the machine has what the test needed.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use driftless_api::{Backend as _, StatusError, node_of, phase};
 use driftless_core::name::{Kind, Scope};
+use driftless_core::store::Store as _;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_sync::proto::{Condition, CutTarget, PeerKind, PeerStatus};
@@ -98,7 +99,7 @@ impl Runtime {
                 "addresses": advertised,
                 "position": node.replica.position(),
                 "scopes": node.replica.scopes().count(),
-                "diskBytes": driftless_core::store::Store::space(node.replica.store()).disk_bytes,
+                "diskBytes": node.replica.store().space().disk_bytes,
                 "sites": {"total": sites.len(), "phases": phases, "asOf": as_of_ms},
                 "hubs": others,
                 "profiles": node.replica.names(Kind::Profile, None, &any).len(),
@@ -168,9 +169,12 @@ fn conditions(node: &Node, is_hub: bool) -> Vec<Value> {
     let waits = waits.map(|message| json!({"type": "Restored", "message": message}));
     let revoked = own_revocation::why(&node.replica).unwrap_or_else(|error| Some(error.to_string()));
     let revoked = revoked.map(|message| json!({"type": "Revoked", "message": message}));
+    let risk = node.replica.store().power_loss_risk();
+    let risk = risk.map(|risk| json!({"type": "NotDurable", "message": risk.to_string()}));
     let told = revoked
         .into_iter()
         .chain(told)
+        .chain(risk)
         .chain(maintenance::conditions(node))
         .chain(decommission::conditions(node));
     let told = told.chain(waits).chain(refusals::condition(node)).chain(forks(node));

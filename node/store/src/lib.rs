@@ -51,6 +51,7 @@ mod tasks;
 mod value;
 mod watch;
 
+pub use driftless_core::store::PowerLossRisk;
 pub use error::Error;
 pub use history::{Conflict, Revision, Side};
 pub use home::{Home, Watchers};

@@ -10,7 +10,9 @@ use async_channel::bounded;
 use driftless_core::name::Document;
 use driftless_core::owner::{Handle, Owner};
 use driftless_core::replica::{ChangeRequest, View, as_of, whole_writes};
-use driftless_core::store::{DiskOptions, DiskStore, MemoryStore, Order, Store as Disk, StoreError};
+use driftless_core::store::{
+    DiskOptions, DiskStore, MemoryStore, Order, PowerLossRisk, Store as Disk, StoreError,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -185,6 +187,13 @@ impl Store {
     /// Returns the name of the store, which its directory had when it was created. At a running node, it is the node's.
     pub fn name(&self) -> &str {
         &self.shared.name
+    }
+
+    /// Returns why a power loss could take writes that have returned, or `None` if the file system keeps them.
+    ///
+    /// The message names the remedy. A store [in memory](Store::in_memory) has no file system, and returns `None`.
+    pub fn power_loss_risk(&self) -> Result<Option<PowerLossRisk>, Error> {
+        self.read(|home| home.replica().store().power_loss_risk())
     }
 
     /// Sets a rule for the values of a collection. Writes through this store that break it fail.

@@ -62,7 +62,7 @@ fn all_sites_are_in_sync_seconds_after_their_hub_was_killed_and_started() {
         took[kills / 2] < Duration::from_secs(10),
         "{took:?}: the transport would need as long by itself"
     );
-    assert_eq!(fleet.json("hub-eu", &["status"])["conditions"], serde_json::json!([]));
+    assert_eq!(conditions(&fleet, "hub-eu"), serde_json::json!([]));
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_stopped_hub_lags_and_a_killed_one_is_no_copy() {
     fleet.node("hub-us").restart();
     // The dead session has ended, without a false report of a copied node.
     until("one session is left", || {
-        assert_eq!(fleet.json("hub-eu", &["status"])["conditions"], serde_json::json!([]));
+        assert_eq!(conditions(&fleet, "hub-eu"), serde_json::json!([]));
         is_level(&fleet, "hub-eu", "hub-us")
     });
 }
@@ -138,7 +138,7 @@ fn a_fleet_of_processes_is_well_after_whatever_happened_to_it() {
         fleet.shows("store-01", "profile/store-base", REPLICAS, "2");
         until(&format!("nothing is left to report; DRIFTLESS_SEED={seed}"), || {
             NODES.iter().all(|node| {
-                let is_whole = fleet.json(node, &["status"])["conditions"] == serde_json::json!([]);
+                let is_whole = conditions(&fleet, node) == serde_json::json!([]);
                 // A hub does not know the state of a site that is connected to another hub.
                 let mut here =
                     states(&fleet, node).into_iter().filter(|(_, state, _)| state != "NotConnected");
@@ -146,4 +146,16 @@ fn a_fleet_of_processes_is_well_after_whatever_happened_to_it() {
             })
         });
     }
+}
+
+/// Returns a node's conditions without `NotDurable`, which it rightly reports where temporary files are in memory.
+fn conditions(fleet: &Fleet, node: &str) -> Value {
+    let status = fleet.json(node, &["status"]);
+    status["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|found| found["type"] != "NotDurable")
+        .cloned()
+        .collect()
 }

@@ -46,7 +46,7 @@ impl Rewrite {
         let changes: Vec<Change> =
             changes.iter().filter(|(entry_key, _)| is_copied(entry_key)).cloned().collect();
         let sizes: Vec<Sizes> = sizes.iter().filter(|sizes| is_copied(&sizes.head_key)).cloned().collect();
-        if changes.is_empty() { Ok(()) } else { self.to.apply(&changes, &sizes) }
+        if changes.is_empty() { Ok(()) } else { self.to.fill(&changes, &sizes) }
     }
 
     /// Copies the next part and makes it durable. Returns true once every entry is copied.
@@ -86,7 +86,7 @@ impl Rewrite {
             Some(Sizes { head_key: entry_key.clone(), before: 0, after })
         });
         let sizes: Vec<Sizes> = sizes.collect();
-        self.to.apply(&part, &sizes)?;
+        self.to.fill(&part, &sizes)?;
         self.to.flush()
     }
 }

@@ -9,8 +9,9 @@
 //! | `generation.N/db`, `conf`, `snap.*`, `blobs/` | sled, in format 2; `blobs/` stays empty |
 //! | `generation.N/records.redb` | redb, in format 3 |
 //! | `before-format-N/` | a backup of the store from before its migration to format N: `disk/migrate.rs` |
+//! | `before-recovery-ID/` | a backup of a damaged store from before the engine opened it: `disk/recovery.rs` |
 //!
-//! A store removes generations that the format record does not name.
+//! A store removes the generations that the format record does not name, once the named one has opened.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -27,7 +28,7 @@ use crate::store::{DiskRoom, StoreError};
 /// Newest on-disk format that this version reads.
 pub const STORE_FORMAT: u32 = 3;
 
-const FORMAT_FILE: &str = "format";
+pub(super) const FORMAT_FILE: &str = "format";
 const FORMAT_FILE_UNFINISHED: &str = "format.new";
 const FORMAT_PREFIX: &str = "driftless store format ";
 const FORMAT_BYTES_MAX: u64 = 128;
@@ -136,6 +137,15 @@ impl Directory {
         Ok(())
     }
 
+    /// Removes the generation that an interrupted compaction or migration was filling.
+    pub(super) fn remove_unfinished(&self) -> Result<(), StoreError> {
+        let next = self.next();
+        if next.exists() {
+            fs::remove_dir_all(&next).map_err(io_error("removing an unfinished generation", &next))?;
+        }
+        Ok(())
+    }
+
     /// Makes the names in the directory durable, and the directory's own name in its parent.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         sync_dir(&self.path)?;
@@ -196,7 +206,7 @@ fn check(dir: &Path) -> Result<Option<FormatRecord>, StoreError> {
     let mut text = Vec::new();
     match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return refuse_foreign(dir).map(|()| None);
+            return refuse_foreign(dir).and_then(|()| refuse_used(dir)).map(|()| None);
         }
         opened => opened
             .and_then(|file| file.take(FORMAT_BYTES_MAX).read_to_end(&mut text))
@@ -233,6 +243,27 @@ fn refuse_foreign(dir: &Path) -> Result<(), StoreError> {
     }
 }
 
+/// Refuses a store that has lost its format record, because creating a new one would delete its first generation.
+///
+/// An engine's file appears only after the format record is durable.
+fn refuse_used(dir: &Path) -> Result<(), StoreError> {
+    let first = generation_dir(dir, FIRST_GENERATION);
+    let used = StoreEngine::ALL.into_iter().find(|engine| first.join(engine.file()).exists());
+    // Another process may have created the store since this one looked for the record.
+    match used.filter(|_| !dir.join(FORMAT_FILE).exists()) {
+        None => Ok(()),
+        Some(engine) => Err(StoreError::Damaged {
+            key: None,
+            reason: format!(
+                "{} is missing; create it with the two lines `{FORMAT_PREFIX}{}` and \
+                 `{GENERATION_PREFIX}{FIRST_GENERATION}`",
+                dir.join(FORMAT_FILE).display(),
+                engine.format()
+            ),
+        }),
+    }
+}
+
 fn lock(dir: &Path) -> Result<File, StoreError> {
     let path = dir.join(LOCK_FILE);
     let mut file = OpenOptions::new()
@@ -265,8 +296,23 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
 fn found(dir: &Path, engine: StoreEngine) -> Result<FormatRecord, StoreError> {
     let record = FormatRecord { format: engine.format(), generation: FIRST_GENERATION };
     Generation::found(&generation_dir(dir, record.generation))?;
+    sync_ancestors(dir)?;
     record.write(dir)?;
     Ok(record)
+}
+
+/// Makes the path to a new store durable, because its caller may have just created any part of it.
+fn sync_ancestors(dir: &Path) -> Result<(), StoreError> {
+    let dir = dir.canonicalize().map_err(io_error("resolving the directory", dir))?;
+    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
+    for ancestor in dir.ancestors().skip(1).take_while(|ancestor| device(ancestor) == device(&dir)) {
+        match sync_dir(ancestor) {
+            // This process did not create a directory that it may not read.
+            Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => break,
+            synced => synced?,
+        }
+    }
+    Ok(())
 }
 
 /// Returns the bytes that the files in a directory take, without their holes. An absent directory has 0.

@@ -1,13 +1,12 @@
-//! The engines that keep the entries of a generation: sled and redb, with equal guarantees.
+//! The engines that keep the entries of a generation: sled and redb, behind one interface.
 //!
-//! An engine applies changes all or nothing, and readers see them at once. A finished flush makes them
-//! durable. Neither engine guarantees all of that, and both may panic on damaged files. The file of each
-//! engine adds the rest.
+//! Readers see applied changes at once, and a finished flush makes them durable. Neither engine guarantees that by
+//! itself, and both may panic on damaged files. The file of each engine adds the rest.
 
 mod redb;
 mod sled;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::str::FromStr;
@@ -19,7 +18,7 @@ use self::redb::Redb;
 use self::sled::Sled;
 use super::DiskOptions;
 use super::files::io_error;
-use crate::store::{Order, StoreError};
+use crate::store::{Order, PowerLossRisk, StoreError};
 
 pub use self::sled::BACKGROUND_MS;
 
@@ -28,6 +27,18 @@ pub(super) type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// An entry: its key and its value.
 pub(super) type Entry = (Vec<u8>, Vec<u8>);
+
+/// Receives bytes that an engine would recover and that may hold a count, until it breaks.
+pub(super) type VisitRecoverable<'a> = dyn FnMut(&[u8]) -> ControlFlow<()> + 'a;
+
+/// The damage that an engine's file shows before the engine opens it.
+#[derive(Debug, Default)]
+pub(super) struct Inspection {
+    /// Whether recovery would end before the point that an earlier recovery reached.
+    pub(super) is_truncated: bool,
+    /// Ranges of the file that recovery would skip, and may then overwrite.
+    pub(super) unreadable: Vec<Range<u64>>,
+}
 
 /// The database that keeps a store's records in files.
 ///
@@ -102,6 +113,24 @@ pub(super) enum Engine {
 }
 
 impl Engine {
+    /// Inspects an existing database without changing it, and shows `visit` where a count would be recovered from.
+    pub(super) fn inspect(
+        engine: StoreEngine,
+        dir: &Path,
+        options: &DiskOptions,
+        count_name: &[u8],
+        visit: &mut VisitRecoverable<'_>,
+    ) -> Result<Inspection, StoreError> {
+        match engine {
+            StoreEngine::Sled => sled::inspect(dir, visit).map_err(io_error("inspecting the log", dir)),
+            StoreEngine::Redb => {
+                // The count is all that there is to visit.
+                let _ = visit(&Redb::recoverable_count(dir, options, count_name)?.unwrap_or_default());
+                Ok(Inspection::default())
+            }
+        }
+    }
+
     /// Opens the database in a directory, or creates an empty one.
     ///
     /// Everything readable on return is on the device, except for names in the directory.
@@ -128,7 +157,20 @@ impl Engine {
         }
     }
 
-    /// Applies changes together with their count, all or nothing.
+    /// Returns whether a crash keeps all or nothing of one [`Engine::apply`].
+    pub(super) fn is_atomic(&self) -> bool {
+        matches!(self, Engine::Redb(_))
+    }
+
+    /// Returns why the engine's way of writing is unsafe on this file system.
+    pub(super) fn power_loss_risk(&self) -> Option<PowerLossRisk> {
+        match self {
+            Engine::Sled(sled) => sled.power_loss_risk(),
+            Engine::Redb(_) => None,
+        }
+    }
+
+    /// Applies changes and then their count. A count that survives a crash implies all of its changes.
     pub(super) fn apply(&mut self, changes: &[Change], count: &Entry) -> Result<(), StoreError> {
         match self {
             Engine::Sled(sled) => sled.apply(changes, count),

@@ -2,25 +2,32 @@
 //!
 //! A store has one generation, and a second one only during compaction: see `disk/compact.rs`.
 //!
-//! Changes go to the journal while they fit. Then the engine gets the journal's changes, and all further ones until the
-//! next flush. A crash in between is harmless. The engine has either its old count, and the journal repeats what it
-//! may lack. Or it has the new count, which follows the journal's changes, and the journal no longer counts.
+//! Changes go to the journal first. A *checkpoint* moves them into the engine once the journal is full. A crash during
+//! a checkpoint is harmless. The engine has either its old count, and the journal repeats what it may lack. Or it has
+//! the new count, which follows the journal's changes, and the journal no longer counts.
+//!
+//! Redb applies a batch atomically, so changes that do not fit bypass the journal until the next flush. Sled gets its
+//! changes one by one, so each batch must be durable in the journal before sled sees any part of it.
 
 use std::fs;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
 use super::DiskOptions;
 use super::durable_watermark::{MARK_FILE, Mark};
 use super::engine::{self, Change, Engine, Entry, StoreEngine, damaged};
+use super::file_system::is_volatile;
 use super::files::{io_error, sync_dir};
 use super::journal::{Changed, Journal};
 use super::record::{self, Head};
-use crate::store::{Order, StoreError};
+use crate::store::{Order, PowerLossRisk, StoreError};
 
 /// Name of the record that counts flushes. Since format 2 it also holds the live bytes.
 const COUNT_NAME: &[u8] = b"flushes";
 const COUNT_BYTES: usize = 8;
+/// Bytes in the journal from which on a checkpoint happens without a flush. The limit bounds memory.
+const UNFLUSHED_BYTES_MAX: usize = 1 << 20;
+const MARK_MISSING: &str = "its acknowledgement mark is missing or unreadable";
 
 /// An engine, its journal and its mark.
 #[derive(Debug)]
@@ -34,7 +41,17 @@ pub(super) struct Generation {
     flushes: u64,
     unflushed: Unflushed,
     mark: Mark,
+    risk: Option<PowerLossRisk>,
     dir: PathBuf,
+}
+
+/// What a read-only inspection of a generation found.
+#[derive(Debug)]
+pub(super) struct Findings {
+    /// A description of the acknowledged data that the generation has lost, if any.
+    pub(super) loss: Option<String>,
+    /// Ranges of the engine's file that the engine cannot read, and may overwrite when it opens.
+    pub(super) unreadable: Vec<Range<u64>>,
 }
 
 /// The place of the changes since the last flush.
@@ -57,17 +74,48 @@ impl Generation {
         sync_dir(dir)
     }
 
+    /// Checks whether engine and journal still hold every acknowledged flush. Changes no file.
+    pub(super) fn inspect(
+        dir: &Path,
+        engine: StoreEngine,
+        options: &DiskOptions,
+    ) -> Result<Findings, StoreError> {
+        let mark = Mark::open(dir).map_err(io_error("reading the mark", &dir.join(MARK_FILE)))?;
+        let acknowledged = mark.as_ref().map_or(0, Mark::flushes);
+        let mut loss = mark.is_none().then(|| MARK_MISSING.to_owned());
+        if !dir.join(engine.file()).exists() {
+            let missing = (acknowledged > 0).then(|| format!("its file `{}` is missing", engine.file()));
+            return Ok(Findings { loss: loss.or(missing), unreadable: vec![] });
+        }
+        let with_journal = |count: u64| Ok(count.saturating_add(Journal::open(dir, count)?.0.records()));
+        let mut found: Result<u64, StoreError> = with_journal(0);
+        let inspection = Engine::inspect(engine, dir, options, COUNT_NAME, &mut |bytes| {
+            for count in counts_in(bytes) {
+                if let Ok(highest) = found {
+                    found = with_journal(count).map(|flushes| flushes.max(highest));
+                }
+            }
+            let is_short = found.as_ref().is_ok_and(|found| *found < acknowledged);
+            if is_short { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        let missing = acknowledged.saturating_sub(found?);
+        if missing > 0 {
+            loss = Some(format!("{missing} acknowledged flushes are missing"));
+        } else if inspection.is_truncated {
+            loss = Some(format!("a part of `{}` that was durable is unreadable", engine.file()));
+        }
+        Ok(Findings { loss, unreadable: inspection.unreadable })
+    }
+
     /// Opens a generation. Everything readable on return is durable.
+    ///
+    /// The engine changes its files, so an existing generation needs [`Generation::inspect`] first.
     pub(super) fn open(
         dir: &Path,
         engine: StoreEngine,
         options: &DiskOptions,
     ) -> Result<Generation, StoreError> {
         let mark = Mark::open(dir).map_err(io_error("reading the mark", &dir.join(MARK_FILE)))?;
-        let expected = mark.as_ref().is_some_and(|mark| mark.flushes() > 0);
-        if expected && !options.accept_loss && !dir.join(engine.file()).exists() {
-            return Err(damaged(dir, &format!("its file `{}` is missing", engine.file())));
-        }
         let mut engine = Engine::open(engine, dir, options)?;
         sync_dir(dir)?;
         let counted = read_count(dir, &engine)?.unwrap_or_default();
@@ -79,15 +127,21 @@ impl Generation {
         let found = counted.flushes + journal.records();
         let (mark, flushes) = settle_mark(dir, mark, found, options.accept_loss)?;
         let live_bytes = live_bytes.unwrap_or(counted.live_bytes);
+        let volatile = is_volatile(dir).then(|| PowerLossRisk::VolatileFileSystem { dir: dir.to_path_buf() });
+        let risk = volatile.or_else(|| engine.power_loss_risk());
         let (unflushed, dir) = (Unflushed::None, dir.to_path_buf());
-        let mut generation = Generation { engine, journal, live_bytes, flushes, unflushed, mark, dir };
+        let mut generation = Generation { engine, journal, live_bytes, flushes, unflushed, mark, risk, dir };
         if found != flushes {
             tracing::warn!(dir = %generation.dir.display(), flushes, "accepted a loss of acknowledged flushes");
-            generation.hand_over()?;
-            generation.apply(&[], &[])?;
+            generation.fill(&[], &[])?;
             generation.flush()?;
         }
         Ok(generation)
+    }
+
+    /// Returns why a flush may not survive a power loss.
+    pub(super) fn power_loss_risk(&self) -> Option<&PowerLossRisk> {
+        self.risk.as_ref()
     }
 
     /// Reads one entry. A failure names `key`, the record that the entry belongs to.
@@ -104,24 +158,41 @@ impl Generation {
         Ok(Entries { stored: self.engine.entries(range)?, next_stored: None, changed, order })
     }
 
-    /// Applies changes. `sizes` holds the sizes of the changed records.
+    /// Applies changes, all or nothing. `sizes` holds the sizes of the changed records.
     pub(super) fn apply(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
-        match self.unflushed {
-            Unflushed::InEngine => {}
-            _ if self.journal.add(changes) => self.unflushed = Unflushed::InJournal,
-            _ => self.hand_over()?,
+        let is_in_engine = self.unflushed == Unflushed::InEngine;
+        if self.engine.is_atomic() && (is_in_engine || !self.journal.fits(changes)) {
+            return self.fill(changes, sizes);
         }
+        assert!(!is_in_engine, "a filled generation is flushed before it takes batches");
+        self.journal.add(changes);
+        self.unflushed = Unflushed::InJournal;
+        self.count_bytes(sizes);
+        if self.journal.bytes() >= UNFLUSHED_BYTES_MAX { self.flush() } else { Ok(()) }
+    }
+
+    /// Applies changes to the engine directly. With sled, a crash may keep a part of them.
+    ///
+    /// That suits compaction, whose generation counts only once it is complete.
+    pub(super) fn fill(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
+        if self.unflushed != Unflushed::InEngine {
+            self.hand_over()?;
+        }
+        self.count_bytes(sizes);
+        self.apply_to_engine(changes)
+    }
+
+    fn count_bytes(&mut self, sizes: &[Sizes]) {
         for Sizes { before, after, .. } in sizes {
             self.live_bytes = (self.live_bytes + after).saturating_sub(*before);
         }
-        if self.unflushed == Unflushed::InEngine { self.apply_to_engine(changes) } else { Ok(()) }
     }
 
     /// Gives the journal's changes to the engine, which also takes all further ones until the next flush.
     fn hand_over(&mut self) -> Result<(), StoreError> {
         // After a crash, the journal's older values would otherwise replace a part of these changes.
         if self.unflushed == Unflushed::InJournal {
-            self.flush()?;
+            self.sync_unflushed()?;
         }
         self.unflushed = Unflushed::InEngine;
         let changes = self.journal.take();
@@ -137,12 +208,24 @@ impl Generation {
 
     /// Returns once every applied batch is on the device. Returns at once if there is nothing to flush.
     pub(super) fn flush(&mut self) -> Result<(), StoreError> {
+        self.sync_unflushed()?;
+        if self.journal.fits(&[]) { Ok(()) } else { self.checkpoint() }
+    }
+
+    /// Moves the journal's changes into the engine, and makes them durable there.
+    fn checkpoint(&mut self) -> Result<(), StoreError> {
+        self.hand_over()?;
+        self.sync_unflushed()
+    }
+
+    /// Makes the changes since the last flush durable where they are, and raises the mark.
+    fn sync_unflushed(&mut self) -> Result<(), StoreError> {
         match self.unflushed {
             Unflushed::None => return Ok(()),
             Unflushed::InJournal => self.journal.write(self.live_bytes)?,
             Unflushed::InEngine => {
                 self.engine.flush()?;
-                self.journal.restart(self.flushes + 1);
+                self.journal.restart(self.flushes + 1)?;
             }
         }
         self.flushes += 1;
@@ -157,8 +240,7 @@ impl Generation {
     pub(super) fn close(&mut self) -> Result<(), StoreError> {
         self.flush()?;
         if self.journal.records() > 0 {
-            self.hand_over()?;
-            self.flush()?;
+            self.checkpoint()?;
         }
         self.sync_mark()
     }
@@ -173,6 +255,12 @@ impl Generation {
     pub(super) fn fail_to_sync(&mut self) {
         self.engine.fail_to_sync();
         self.journal.fail_to_sync();
+    }
+
+    /// Makes every later checkpoint fail, while the journal still works.
+    #[cfg(test)]
+    pub(super) fn fail_engine_to_sync(&mut self) {
+        self.engine.fail_to_sync();
     }
 
     /// Closes the engine and removes the directory.
@@ -239,6 +327,21 @@ fn read_count(dir: &Path, engine: &Engine) -> Result<Option<Count>, StoreError> 
     }
 }
 
+/// Returns the flushes of each record of the count that lies somewhere in `bytes`. Its checksum identifies it.
+fn counts_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
+    // Format 1 stores one number, and later formats store two.
+    let heads = [1, 2]
+        .into_iter()
+        .flat_map(|numbers| bytes.windows(record::HEAD_PREFIX_BYTES + numbers * COUNT_BYTES));
+    // No store reaches 2^40 flushes. Testing the leading zeros first saves nearly all checksums.
+    let heads =
+        heads.filter(|head| head[record::HEAD_PREFIX_BYTES..].starts_with(&[0; 3]) && head[..8] != [0; 8]);
+    heads.filter_map(|head| match record::decode_head(COUNT_NAME, head)? {
+        Head::Whole(count) => count.first_chunk().copied().map(u64::from_be_bytes),
+        Head::Split { .. } => None,
+    })
+}
+
 /// Compares the flushes of engine and journal with the mark. Returns the mark and the count to continue
 /// from.
 fn settle_mark(
@@ -262,7 +365,7 @@ fn settle_mark(
             mark.write(count).map_err(io_error("writing the mark", &dir.join(MARK_FILE)))?;
             Ok((mark, count))
         }
-        None => Err(damaged(dir, "its acknowledgement mark is missing or unreadable")),
+        None => Err(damaged(dir, MARK_MISSING)),
     }
 }
 

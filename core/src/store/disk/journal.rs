@@ -4,7 +4,8 @@
 //! also grows, so the file system syncs its own journal. This file keeps its size and its blocks.
 //!
 //! The journal holds the changes since the engine's last flush, in the file and in memory. Once it is full, the
-//! generation hands them to the engine, and the journal starts over.
+//! generation hands them to the engine, and the journal starts over. With sled the last record may run past the end
+//! of the file, because the journal is also what makes a batch atomic.
 //!
 //! Each flush appends a record: checksum, length, live bytes of the store, changes. A checksum also covers the one
 //! before it, and the first covers the engine's count of flushes. So records of earlier rounds never count, and a torn
@@ -26,6 +27,8 @@ use crate::store::{BATCH_KEYS_MAX, StoreError};
 pub(super) const JOURNAL_FILE: &str = "journal";
 /// Size of the file. Some 200 commits of one event fit.
 pub(super) const JOURNAL_BYTES: usize = 64 << 10;
+/// Largest size that the file keeps after a large record. Overwriting is cheaper than growing again.
+const KEPT_BYTES_MAX: usize = 256 << 10;
 
 const PAGE_BYTES: usize = 4 << 10;
 const CHECKSUM_BYTES: usize = 16;
@@ -49,6 +52,8 @@ pub(super) struct Journal {
     last: Checksum,
     /// The file, from the first record of this run on. A store that is only read gets none.
     file: Option<File>,
+    /// Length of the file, as far as records have reached.
+    file_bytes: usize,
     dir: PathBuf,
 }
 
@@ -57,7 +62,7 @@ impl Journal {
     pub(super) fn open(dir: &Path, flushes: u64) -> Result<(Self, Option<u64>), StoreError> {
         let path = dir.join(JOURNAL_FILE);
         let mut bytes = Vec::new();
-        match File::open(&path).and_then(|file| file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes)) {
+        match File::open(&path).and_then(|mut file| file.read_to_end(&mut bytes)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             read => drop(read.map_err(io_error("reading the journal", &path))?),
         }
@@ -68,6 +73,7 @@ impl Journal {
             written_bytes: 0,
             last: first_link(flushes),
             file: None,
+            file_bytes: bytes.len(),
             dir: dir.to_path_buf(),
         };
         let mut live_bytes = None;
@@ -96,30 +102,33 @@ impl Journal {
         self.changes.range(range)
     }
 
-    /// Takes changes for the next record. Returns false, and changes nothing, if they do not fit.
-    pub(super) fn add(&mut self, changes: &[Change]) -> bool {
-        let before = self.unwritten.bytes.len();
-        let room = JOURNAL_BYTES.saturating_sub(self.written_bytes + HEADER_BYTES + before);
+    /// Returns the bytes of all records, and of the changes for the next one.
+    pub(super) fn bytes(&self) -> usize {
+        self.written_bytes + self.unwritten.bytes.len()
+    }
+
+    /// Returns whether the journal could take changes without becoming full.
+    pub(super) fn fits(&self, changes: &[Change]) -> bool {
         // Each change has a tag, and two lengths of at most three bytes.
         let bytes = |(entry, value): &Change| 7 + entry.len() + value.as_ref().map_or(0, Vec::len);
-        if changes.iter().map(bytes).sum::<usize>() >= room
-            || self.changes.len() + changes.len() > BATCH_KEYS_MAX
-        {
-            return false;
-        }
+        self.bytes() + HEADER_BYTES + changes.iter().map(bytes).sum::<usize>() < JOURNAL_BYTES
+            && self.changes.len() + changes.len() <= BATCH_KEYS_MAX
+    }
+
+    /// Takes changes for the next record.
+    pub(super) fn add(&mut self, changes: &[Change]) {
         for (entry, value) in changes {
             self.unwritten.blob(entry);
             self.unwritten.byte(value.is_some().into());
             value.iter().for_each(|value| self.unwritten.blob(value));
         }
         self.changes.extend(changes.iter().cloned());
-        true
     }
 
     /// Appends the changes since the last record, and returns once they are on the device.
     pub(super) fn write(&mut self, live_bytes: u64) -> Result<(), StoreError> {
         let changes = std::mem::take(&mut self.unwritten).bytes;
-        let length = u32::try_from(changes.len()).expect("the changes fit into the file");
+        let length = u32::try_from(changes.len()).expect("the limits of a batch bound a record");
         let mut record =
             [&[0; CHECKSUM_BYTES][..], &length.to_be_bytes(), &live_bytes.to_be_bytes(), &changes].concat();
         self.last = checksum(&self.last, &record[CHECKSUM_BYTES..]);
@@ -132,6 +141,7 @@ impl Journal {
         written.map_err(|error| io_error("writing the journal", &self.dir.join(JOURNAL_FILE))(error))?;
         self.records += 1;
         self.written_bytes += record.len();
+        self.file_bytes = self.file_bytes.max(self.written_bytes);
         Ok(())
     }
 
@@ -142,9 +152,17 @@ impl Journal {
     }
 
     /// Starts over after a flush of the engine.
-    pub(super) fn restart(&mut self, flushes: u64) {
+    pub(super) fn restart(&mut self, flushes: u64) -> Result<(), StoreError> {
         assert!(self.changes.is_empty(), "the engine has every change");
+        if self.file_bytes > KEPT_BYTES_MAX {
+            let path = self.dir.join(JOURNAL_FILE);
+            let file = OpenOptions::new().write(true).open(&path);
+            let shortened = file.and_then(|file| file.set_len(JOURNAL_BYTES as u64));
+            shortened.map_err(io_error("shortening the journal", &path))?;
+            self.file_bytes = JOURNAL_BYTES;
+        }
         (self.records, self.written_bytes, self.last) = (0, 0, first_link(flushes));
+        Ok(())
     }
 
     /// Makes every later write fail, like a device that cannot sync.
@@ -182,9 +200,9 @@ fn decode(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
     let mut reader = Reader::new(bytes);
     let mut changes = vec![];
     while reader.remaining() > 0 {
-        let entry = reader.blob(JOURNAL_BYTES, "the key of an entry")?.to_vec();
+        let entry = reader.blob(bytes.len(), "the key of an entry")?.to_vec();
         let is_put = reader.byte("a change")? != 0;
-        let value = is_put.then(|| reader.blob(JOURNAL_BYTES, "the value of an entry")).transpose()?;
+        let value = is_put.then(|| reader.blob(bytes.len(), "the value of an entry")).transpose()?;
         changes.push((entry, value.map(<[u8]>::to_vec)));
     }
     Ok(changes)

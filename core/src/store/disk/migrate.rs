@@ -20,7 +20,7 @@ use super::compact::Rewrite;
 use super::directory::{Directory, LOCK_FILE};
 use super::engine::StoreEngine;
 use super::files::{io_error, sync_dir};
-use super::generation::Generation;
+use super::recovery;
 use crate::store::StoreError;
 
 const BACKUP_PREFIX: &str = "before-format-";
@@ -32,11 +32,10 @@ pub(super) fn migrate(
     to: StoreEngine,
     options: &DiskOptions,
 ) -> Result<PathBuf, StoreError> {
-    // An interrupted attempt may have left files. Their removal makes room for this attempt.
-    directory.remove_others()?;
+    // Opening also removes the files of an interrupted attempt, which frees disk space for this one.
+    let mut former = recovery::open_current(directory, options)?;
     let bytes = directory.bytes().map_err(io_error("measuring the store", &directory.path))?;
     directory.check_room(bytes)?;
-    let mut former = Generation::open(&directory.files(), directory.engine(), options)?;
     let mut rewrite = Rewrite::begin(directory, to, options)?;
     while !rewrite.copy(&former)? {}
     drop(rewrite.finish()?);
@@ -96,5 +95,5 @@ pub(super) fn backups(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn is_backup(name: &str) -> bool {
-    name.starts_with(BACKUP_PREFIX)
+    name.starts_with(BACKUP_PREFIX) || name.starts_with(recovery::BACKUP_PREFIX)
 }

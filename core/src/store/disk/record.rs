@@ -43,7 +43,8 @@ const PIECE_START_BYTES_MAX: usize = 200;
 /// Bytes of a value in each piece except the last. Part of the store format.
 const PIECE_BYTES: usize = ENTRY_BYTES_MAX - 1 - PIECE_START_BYTES_MAX - PIECE_DIGEST_BYTES - 2;
 
-const HEAD_PREFIX_BYTES: usize = CHECKSUM_BYTES + 1;
+/// Bytes of a head before its payload.
+pub(super) const HEAD_PREFIX_BYTES: usize = CHECKSUM_BYTES + 1;
 
 /// The contents of a head.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,7 +10,9 @@ mod device;
 mod encodings;
 mod garbage;
 mod journal;
+mod large_batches;
 mod migration;
+mod recovery;
 mod sled_files;
 
 use std::cell::RefCell;

@@ -7,6 +7,8 @@
 //! After a kill, redb reads the whole file once and undoes any commit that did not fully reach the device.
 //! Redb trusts a file that was closed. Our checksums find damage in it when a store reads the record.
 
+mod dry_run;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
@@ -16,6 +18,7 @@ use redb::{
     TableDefinition,
 };
 
+use self::dry_run::DryRun;
 use super::{Change, Entry, Failure, guarded};
 use crate::store::disk::DiskOptions;
 use crate::store::disk::files::io_error;
@@ -51,8 +54,7 @@ pub(in super::super) struct Redb {
 
 impl Redb {
     pub(super) fn open(dir: &Path, options: &DiskOptions) -> Result<Redb, StoreError> {
-        let mut builder = Database::builder();
-        builder.set_cache_size(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
+        let builder = builder(options);
         if !dir.join(FILE).exists() {
             create(&builder, dir)?;
         }
@@ -60,6 +62,22 @@ impl Redb {
         let mut redb = Redb { records: None, unflushed_bytes: 0, db: Some(db), dir: dir.to_path_buf() };
         redb.records = Some(guarded(dir, "opening", None, || redb.table(RECORDS))?);
         Ok(redb)
+    }
+
+    /// Returns the count that [`Redb::open`] would find, and leaves the file unchanged.
+    ///
+    /// Redb falls back to an older commit if the newest is damaged, and then overwrites the newer pages.
+    pub(super) fn recoverable_count(
+        dir: &Path,
+        options: &DiskOptions,
+        name: &[u8],
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let file = DryRun::open(&dir.join(FILE)).map_err(io_error("opening", dir))?;
+        guarded(dir, "opening", None, || {
+            let db = builder(options).create_with_backend(file)?;
+            let count = db.begin_read()?.open_table(COUNTS)?.get(name)?.map(|count| count.value().to_vec());
+            Ok::<_, redb::Error>(count)
+        })
     }
 
     pub(super) fn get(&self, entry: &[u8], key: Option<&[u8]>) -> Result<Option<Vec<u8>>, StoreError> {
@@ -130,6 +148,12 @@ impl Redb {
     fn db(&self) -> &Database {
         self.db.as_ref().expect("taken only when dropped")
     }
+}
+
+fn builder(options: &DiskOptions) -> Builder {
+    let mut builder = Database::builder();
+    builder.set_cache_size(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
+    builder
 }
 
 /// Creates the file under a temporary name, because redb reports a half-written database as damage.

@@ -1,23 +1,43 @@
-//! Sled, with two guarantees that it lacks: real syncs, and a bounded time to close.
+//! Sled, with three guarantees that it lacks: durable writes, no deadlock, and a bounded time to close.
 //!
-//! Sled's flush writes without waiting for the device. Ours adds a `sync_data` of the log through our own
-//! file handle. The kernel reports a failed write to each handle. A failure that sled's thread only logged
-//! thus fails our next flush. Sled's thread also writes on its own from time to time. An unflushed batch may
-//! therefore survive a crash, but never without the batches before it.
+//! **Durability.** Sled reuses segments as soon as it has written their replacements, so each write must be durable
+//! when it returns. The log therefore has the sync attribute (`disk/file_system.rs`). A flush also syncs the log
+//! through our own handle, for file systems without the attribute.
+//!
+//! **Deadlock.** All databases of a process share a pool of seven threads, which may fail to grow. Each full segment
+//! is a task in that pool, and ends by taking its database's segment lock. A writer that needs a new segment holds
+//! that lock while it waits for a truncation, which is a task in the same pool. Seven unwritten segments can thus
+//! block the process for good. Three rules keep the pool from filling:
+//!
+//! - Sled gets one entry at a time, and must write a full segment before it gets the next. An entry rewrites a few
+//!   pages of at most a quarter segment each. This rules out sled's batches, which cannot be flushed halfway, so the
+//!   journal provides atomicity (`disk/generation.rs`).
+//! - Only one database of the process takes an entry at a time.
+//! - Sled's background thread is off, because it moves any number of pages without waiting. Sled still collects
+//!   garbage as it writes, and compaction does the rest.
+
+mod files;
+mod log;
 
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
 use rustix::fs::Dir;
 
+use self::files::{BLOBS_DIR, CONF_FILE, repair_interrupted_start};
 use super::{Change, Entry, Failure, guarded};
+use crate::store::disk::file_system::make_synchronous;
 use crate::store::disk::files::io_error;
 use crate::store::disk::{DiskOptions, record};
-use crate::store::{Order, StoreError};
+use crate::store::{Order, PowerLossRisk, StoreError};
+
+pub(super) use self::log::inspect;
 
 /// Sled's log. It holds all data as long as `blobs/` stays empty.
 pub(super) const LOG_FILE: &str = "db";
@@ -27,11 +47,12 @@ pub(super) const LOG_FILE: &str = "db";
 /// Sled rewrites a page, with all its entries, after ten changes of it. Among the records, the count caused a
 /// fifth of all bytes that an edge wrote.
 const COUNTS_TREE: &[u8] = b"counts";
-const CONF_FILE: &str = "conf";
-const BLOBS_DIR: &str = "blobs";
 
-/// Suffix of an unfinished snapshot's name.
-const UNFINISHED_SNAPSHOT: &str = ".generating";
+/// Held while a database takes an entry. It is global because sled's thread pool is.
+static WRITER: Mutex<()> = Mutex::new(());
+
+/// Reads between two checks for a full segment. A read writes if it comes across a sparse page, which sled merges.
+const READS_PER_CHECK: u32 = 4;
 
 /// Text of sled's error for a locked log, and the longest wait for that lock.
 const LOCKED: &str = "could not acquire lock";
@@ -48,8 +69,9 @@ pub(in super::super) struct Sled {
     /// The directory of the files that sled moves out of its log.
     blobs: Dir,
     dir: PathBuf,
-    /// Bytes of keys and values since sled last wrote its buffers.
-    buffered_bytes: usize,
+    /// Why writes to the log are not synchronous, if they are not.
+    unsynchronous: Option<String>,
+    reads: AtomicU32,
 }
 
 /// Opens sled in a directory that this process has locked.
@@ -76,59 +98,79 @@ fn open_locked(dir: &Path, config: &sled::Config) -> Result<sled::Db, StoreError
 
 impl Sled {
     pub(super) fn open(dir: &Path, options: &DiskOptions) -> Result<Sled, StoreError> {
-        remove_unfinished(dir).map_err(io_error("removing files of an interrupted start", dir))?;
+        repair_interrupted_start(dir).map_err(io_error("repairing files of an interrupted start", dir))?;
+        let (log, blobs, unsynchronous) =
+            create_synchronous(dir).map_err(io_error("opening the log", dir))?;
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(options.cache_bytes)
             .segment_size(SEGMENT_BYTES)
-            .flush_every_ms(Some(options.background_ms));
-        let db = open_locked(dir, &config)?;
-        let sync = |name: &str| {
-            let path = dir.join(name);
-            let file = File::open(&path).and_then(|file| file.sync_all().map(|()| file));
-            file.map_err(io_error("syncing", &path))
-        };
-        sync(CONF_FILE)?;
-        let blobs = dir.join(BLOBS_DIR);
-        let listing = File::open(&blobs).and_then(|blobs| Ok(Dir::new(blobs)?));
-        Ok(Sled {
-            db: Some(db),
-            counts: None,
-            blobs: listing.map_err(io_error("opening", &blobs))?,
-            log: sync(LOG_FILE)?,
-            dir: dir.to_path_buf(),
-            buffered_bytes: 0,
-        })
+            .flush_every_ms(None);
+        let db = Some(open_locked(dir, &config)?);
+        let (dir, reads) = (dir.to_path_buf(), AtomicU32::new(0));
+        let sled = Sled { db, counts: None, log, blobs, dir, unsynchronous, reads };
+        let synced = File::open(sled.dir.join(CONF_FILE)).and_then(|conf| conf.sync_all());
+        synced.and_then(|()| sled.log.sync_all()).map_err(io_error("syncing", &sled.dir))?;
+        Ok(sled)
+    }
+
+    pub(super) fn power_loss_risk(&self) -> Option<PowerLossRisk> {
+        let cause = self.unsynchronous.clone()?;
+        Some(PowerLossRisk::NoSynchronousWrites { dir: self.dir.clone(), cause })
     }
 
     pub(super) fn get(&self, entry: &[u8], key: Option<&[u8]>) -> Result<Option<Vec<u8>>, StoreError> {
         guarded(&self.dir, "reading", key, || {
+            self.before_read()?;
             Ok::<_, sled::Error>(self.db().get(entry)?.map(|value| value.to_vec()))
         })
     }
 
     pub(super) fn entries(&self, range: Range<Vec<u8>>) -> Entries<'_> {
-        Entries { iter: self.db().range(range), dir: &self.dir }
+        Entries { iter: self.db().range(range), sled: self }
     }
 
     pub(super) fn apply(&mut self, changes: &[Change], (name, count): &Entry) -> Result<(), StoreError> {
-        let Self { db, counts, dir, buffered_bytes, .. } = self;
-        let db = db.as_ref().expect("taken only when dropped");
-        guarded(dir, "applying a batch", None, || {
-            if *buffered_bytes >= BUFFERED_BYTES_MAX {
-                db.flush()?;
-                *buffered_bytes = 0;
-            }
-            let bytes = |(entry, value): &Change| entry.len() + value.as_ref().map_or(0, Vec::len);
-            *buffered_bytes += changes.iter().map(bytes).sum::<usize>();
-            apply_whole(db, changes)?;
-            let counts = match counts {
-                Some(counts) => counts,
-                None => counts.insert(db.open_tree(COUNTS_TREE)?),
-            };
-            // Sled logs the count after the batch, so a log without the batch also lacks the count.
-            counts.insert(name, count.as_slice()).map(drop)
+        for (entry, value) in changes {
+            self.write(|| match value {
+                Some(value) => self.db().insert(entry, value.as_slice()),
+                None => self.db().remove(entry),
+            })?;
+        }
+        let counts = match &self.counts {
+            Some(counts) => counts.clone(),
+            None => self.write(|| self.db().open_tree(COUNTS_TREE))?,
+        };
+        // Sled recovers a prefix of its log, so a log that lacks a change also lacks the count.
+        self.write(|| counts.insert(name, count.as_slice()))?;
+        self.counts = Some(counts);
+        Ok(())
+    }
+
+    /// Runs one write of sled, and leaves no full segment in the thread pool.
+    fn write<T>(&self, write: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
+        let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
+        guarded(&self.dir, "applying a batch", None, || {
+            let written = write()?;
+            self.wait_for_full_segments().map(|()| written)
         })
+    }
+
+    fn before_read(&self) -> sled::Result<()> {
+        let is_due = self.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(READS_PER_CHECK);
+        if is_due { self.wait_for_full_segments() } else { Ok(()) }
+    }
+
+    fn wait_for_full_segments(&self) -> sled::Result<()> {
+        if self.unwritten_segments() > 1 { self.db().flush().map(drop) } else { Ok(()) }
+    }
+
+    /// Returns the number of segments that are not completely written, the open one included.
+    ///
+    /// Only sled knows how much an entry made it write. These items are public but undocumented, and 0.34.7 is final.
+    fn unwritten_segments(&self) -> usize {
+        let log = &self.db().context.pagecache.log;
+        log.iter_from(log.stable_offset() + 1).segments.len()
     }
 
     /// Reads a count. Format 1 keeps counts among the records.
@@ -144,10 +186,12 @@ impl Sled {
     }
 
     pub(super) fn flush(&mut self) -> Result<(), StoreError> {
+        // The log points to the blobs, so they come first.
+        if self.may_have_blobs() {
+            self.sync_blobs()?;
+        }
         guarded(&self.dir, "flushing", None, || self.db().flush())?;
-        self.buffered_bytes = 0;
-        self.log.sync_data().map_err(|error| io_error("syncing the log", &self.dir.join(LOG_FILE))(error))?;
-        if self.may_have_blobs() { self.sync_blobs() } else { Ok(()) }
+        self.log.sync_data().map_err(|error| io_error("syncing the log", &self.dir.join(LOG_FILE))(error))
     }
 
     /// Returns whether sled may have moved a page out of its log. It opens no file.
@@ -185,27 +229,21 @@ impl Sled {
     }
 }
 
-/// Applies changes, all or nothing.
+/// Opens or creates the log and `blobs/`, and makes them synchronous before sled writes its first byte.
 ///
-/// A single change needs no batch. A batch of sled's ends its buffer, which costs a write to the device of its own.
-fn apply_whole(db: &sled::Db, changes: &[Change]) -> sled::Result<()> {
-    if let [(entry, Some(value))] = changes {
-        return db.insert(entry, value.as_slice()).map(drop);
-    }
-    let mut batch = sled::Batch::default();
-    for (entry, value) in changes {
-        match value {
-            Some(value) => batch.insert(entry.as_slice(), value.as_slice()),
-            None => batch.remove(entry.as_slice()),
-        }
-    }
-    db.apply_batch(batch)
+/// Each start does this, because `cp` and `tar` drop the attribute. Also returns why it failed, if it did.
+fn create_synchronous(dir: &Path) -> io::Result<(File, Dir, Option<String>)> {
+    let log = File::options().write(true).create(true).truncate(false).open(dir.join(LOG_FILE))?;
+    fs::create_dir_all(dir.join(BLOBS_DIR))?;
+    let blobs = File::open(dir.join(BLOBS_DIR))?;
+    let unsynchronous = make_synchronous(&log).and_then(|()| make_synchronous(&blobs)).err();
+    Ok((log, Dir::new(blobs)?, unsynchronous))
 }
 
 /// Closes sled on a thread of its own, and waits for a bounded time.
 ///
-/// Sled waits for its own thread, without end if damage made that thread panic. It panics if its last sync
-/// fails.
+/// Sled waits for its last write, without end if damage made a thread of its pool panic. It panics if its last
+/// sync fails.
 impl Drop for Sled {
     fn drop(&mut self) {
         let db = (self.counts.take(), self.db.take());
@@ -224,14 +262,17 @@ impl Drop for Sled {
 /// Entries of a range.
 pub(in super::super) struct Entries<'a> {
     iter: sled::Iter,
-    dir: &'a Path,
+    sled: &'a Sled,
 }
 
 impl Entries<'_> {
     pub(super) fn next(&mut self, order: Order) -> Result<Option<Entry>, StoreError> {
-        let next = guarded(self.dir, "scanning", None, || match order {
-            Order::Ascending => self.iter.next().transpose(),
-            Order::Descending => self.iter.next_back().transpose(),
+        let next = guarded(&self.sled.dir, "scanning", None, || {
+            self.sled.before_read()?;
+            match order {
+                Order::Ascending => self.iter.next().transpose(),
+                Order::Descending => self.iter.next_back().transpose(),
+            }
         });
         Ok(next?.map(|(entry, value)| (entry.to_vec(), value.to_vec())))
     }
@@ -247,24 +288,6 @@ impl From<sled::Error> for Failure {
     }
 }
 
-/// Removes unfinished files of an interrupted process, which sled would report as damage.
-///
-/// Sled tries to skip an unfinished snapshot, but looks for another name than it writes. The previous
-/// snapshot remains. Sled writes its settings before its log. Without a log, the settings file may therefore
-/// be incomplete.
-fn remove_unfinished(dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().ends_with(UNFINISHED_SNAPSHOT) {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    if !dir.join(LOG_FILE).exists() && dir.join(CONF_FILE).exists() {
-        fs::remove_file(dir.join(CONF_FILE))?;
-    }
-    Ok(())
-}
-
 /// Segment size of sled's log. Sled's default keeps pages of up to a quarter of it in the log.
 ///
 /// Sled refuses another size for an existing store, so a change of this constant needs a new store format.
@@ -272,18 +295,7 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
 /// four MiB. It would also halve the size of runs, and filling a hub's store would take a seventh longer.
 const SEGMENT_BYTES: usize = 512 << 10;
 
-/// Bytes from which on a writer waits until sled has written its buffers.
-///
-/// Sled gives each full segment to one of seven threads, and that pool may fail to grow. A writer that needs a new
-/// segment waits for a truncation in the same pool, with a lock that those threads need. So seven segments under
-/// way can deadlock.
-const BUFFERED_BYTES_MAX: usize = SEGMENT_BYTES;
-
-/// Interval in milliseconds at which sled's thread writes, collects garbage and syncs.
-///
-/// The thread syncs even if there is nothing to sync. Sled's default of half a second costs an idle node 120
-/// syncs a minute. The interval is never `None`, because that would also stop garbage collection. Pages that
-/// sled replaces pay for most of the collection as they go.
+/// The default of [`DiskOptions::background_ms`], which has no effect.
 pub const BACKGROUND_MS: u64 = 40_000;
 
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(10);

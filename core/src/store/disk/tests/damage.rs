@@ -44,7 +44,9 @@ fn lost_flushes_are_noticed_and_accepted_once() {
         fs::copy(held(dir.path()).join(MARK_FILE), held(earlier.path()).join(MARK_FILE)).unwrap();
         drop(store);
         let refused = open(earlier.path()).unwrap_err().to_string();
-        assert!(refused.contains("40 acknowledged flushes are missing"), "{refused}");
+        // With sled, each move of the journal into the engine counts as a flush too.
+        let missing = if engine == StoreEngine::Sled { 43 } else { 40 };
+        assert!(refused.contains(&format!("{missing} acknowledged flushes are missing")), "{refused}");
 
         let accepting = DiskOptions { accept_loss: true, ..DiskOptions::default() };
         let mut store = DiskStore::open(earlier.path(), accepting).unwrap();

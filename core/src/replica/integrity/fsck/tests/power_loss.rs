@@ -7,6 +7,8 @@
 //! what it was told to sync, and files that sled writes only when it opens (`conf`, `snap.*`), which stay as they were
 //! found; and the format record, which is replaced and synced as a whole. Nothing is in `blobs/`, by the size of our records.
 //!
+//! This test covers the replica. `tests/suite/machines/power_loss.rs` covers the store, below a real file system.
+//!
 //! `DRIFTLESS_POWER_LOSSES=500 cargo test --release -p driftless-core power` does more of them.
 
 use std::collections::BTreeMap;
@@ -191,10 +193,14 @@ fn lose_power(engine: StoreEngine) {
         let is_flushing = work(&mut node, &mut written, &mut random);
         copy(&dir, &next);
         let ([before, synced], mut latest) = (synced.lock().unwrap().clone(), files(&node.store().inner));
-        let synced = if is_flushing { before } else { synced };
+        let mut synced = if is_flushing { before } else { synced };
         if is_flushing {
             // The mark is written once the flush is done.
             latest.insert(MARK, synced[MARK].clone());
+        }
+        if engine == StoreEngine::Sled && latest[file_of(engine)] != synced[file_of(engine)] {
+            // Sled gets changes only after the journal has synced them.
+            synced.insert(JOURNAL, latest[JOURNAL].clone());
         }
         drop(node);
         for (name, latest) in latest {

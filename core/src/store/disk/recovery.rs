@@ -1,0 +1,155 @@
+//! Opening the current generation without destroying what a damaged store still holds.
+//!
+//! Both engines change their files while they open. So a read-only inspection comes first:
+//!
+//! | finding | outcome |
+//! | --- | --- |
+//! | nothing, or a torn write at the end | the engine opens in place, and nothing is copied |
+//! | acknowledged flushes are missing | the store is refused, and its files are unchanged |
+//! | the same with `accept_loss` | the store is copied to `before-recovery-ID`, and the engine opens |
+//! | unreadable segments before the end | the same; on a nearly full disk, only these segments are copied |
+//!
+//! An unreadable segment is no reason to refuse. A power loss leaves one if sled was just overwriting a free segment.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use super::DiskOptions;
+use super::directory::{Directory, FORMAT_FILE, LOCK_FILE};
+use super::engine::damaged;
+use super::files::{io_error, sync_dir};
+use super::generation::Generation;
+use crate::ids::hex;
+use crate::store::StoreError;
+
+pub(super) const BACKUP_PREFIX: &str = "before-recovery-";
+const BACKUP_UNFINISHED: &str = "before-recovery-new";
+/// Number of backups from which on further ones hold only the unreadable segments.
+const FULL_BACKUPS_MAX: usize = 3;
+
+/// Opens the generation that the format record names, and then removes all others.
+///
+/// The others stay if this one does not open, because they may be the only intact copy.
+pub(super) fn open_current(directory: &Directory, options: &DiskOptions) -> Result<Generation, StoreError> {
+    let (dir, engine) = (directory.files(), directory.engine());
+    let findings = Generation::inspect(&dir, engine, options)?;
+    let is_lossy = findings.loss.is_some();
+    if let Some(loss) = findings.loss.filter(|_| !options.accept_loss) {
+        return Err(damaged(&dir, &loss));
+    }
+    let is_intact = !is_lossy && findings.unreadable.is_empty();
+    if !is_intact {
+        let backup = back_up(directory, is_lossy, &findings.unreadable)?;
+        tracing::warn!(
+            backup = %backup.display(),
+            unreadable_segments = findings.unreadable.len(),
+            "parts of the store are unreadable, after a power loss or through damage; a backup keeps them as they were found"
+        );
+    }
+    let generation = match Generation::open(&dir, engine, options) {
+        // An interrupted compaction may hold the disk space that the engine needs.
+        Err(StoreError::Io { source, .. }) if is_intact && source.kind() == io::ErrorKind::StorageFull => {
+            directory.remove_unfinished()?;
+            Generation::open(&dir, engine, options)?
+        }
+        opened => opened?,
+    };
+    directory.remove_others()?;
+    Ok(generation)
+}
+
+/// Copies the current generation, unless a backup of the same damage exists. Returns the backup's path.
+fn back_up(directory: &Directory, is_lossy: bool, unreadable: &[Range<u64>]) -> Result<PathBuf, StoreError> {
+    let root = &directory.path;
+    let failed = |source| io_error("backing up the damaged store", root)(source);
+    let log = directory.files().join(directory.engine().file());
+    let backup =
+        root.join(format!("{BACKUP_PREFIX}{}", damage_id(&log, is_lossy, unreadable).map_err(failed)?));
+    if backup.exists() {
+        return Ok(backup);
+    }
+    let unfinished = root.join(BACKUP_UNFINISHED);
+    if unfinished.exists() {
+        fs::remove_dir_all(&unfinished).map_err(failed)?;
+    }
+    let space = directory.check_room(directory.bytes().map_err(failed)?);
+    let only = match space {
+        Err(error) if is_lossy => return Err(error),
+        Ok(()) if is_lossy || count_backups(root).map_err(failed)? < FULL_BACKUPS_MAX => None,
+        _ => Some(unreadable),
+    };
+    if let Err(error) = copy_store(directory, &unfinished, only) {
+        // If the removal fails too, the next attempt repeats it and reports the error.
+        fs::remove_dir_all(&unfinished).ok();
+        return Err(failed(error));
+    }
+    fs::rename(&unfinished, &backup).map_err(failed)?;
+    sync_dir(root)?;
+    Ok(backup)
+}
+
+/// Identifies damage by its bytes, so that a node in a restart loop makes one backup and not one for each start.
+fn damage_id(log: &Path, is_lossy: bool, unreadable: &[Range<u64>]) -> io::Result<String> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(log.parent().and_then(Path::file_name).unwrap_or_default().as_encoded_bytes());
+    if is_lossy && log.exists() {
+        hasher.update_reader(File::open(log)?)?;
+    }
+    for range in unreadable {
+        hasher.update(&range.start.to_be_bytes()).update(&read(log, range)?);
+    }
+    Ok(hex(&hasher.finalize().as_bytes()[..8]))
+}
+
+fn count_backups(root: &Path) -> io::Result<usize> {
+    let entries = fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()?;
+    Ok(entries.iter().filter(|entry| entry.file_name().to_string_lossy().starts_with(BACKUP_PREFIX)).count())
+}
+
+/// Copies the format record and the current generation. With `only`, the engine's file gets just these ranges.
+fn copy_store(directory: &Directory, to: &Path, only: Option<&[Range<u64>]>) -> io::Result<()> {
+    let from = directory.files();
+    let generation = to.join(from.strip_prefix(&directory.path).map_err(io::Error::other)?);
+    let log = directory.engine().file();
+    copy_files(&from, &generation, &[LOCK_FILE, if only.is_some() { log } else { "" }])?;
+    if let Some(ranges) = only {
+        let sparse = File::create(generation.join(log))?;
+        for range in ranges {
+            sparse.write_all_at(&read(&from.join(log), range)?, range.start)?;
+        }
+        sparse.sync_all()?;
+    }
+    if from.join("blobs").is_dir() {
+        copy_files(&from.join("blobs"), &generation.join("blobs"), &[])?;
+    }
+    copy_file(&directory.path.join(FORMAT_FILE), &to.join(FORMAT_FILE))?;
+    [generation.as_path(), to].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())
+}
+
+/// Copies the regular files of a directory.
+fn copy_files(from: &Path, to: &Path, without: &[&str]) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() && !without.iter().any(|name| entry.file_name() == *name) {
+            copy_file(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    }
+    File::open(to)?.sync_all()
+}
+
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    fs::copy(from, to)?;
+    File::open(to)?.sync_all()
+}
+
+/// Reads a range of a file, as far as the file reaches.
+fn read(path: &Path, range: &Range<u64>) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    let mut bytes = vec![0; range.end.min(file.metadata()?.len()).saturating_sub(range.start) as usize];
+    file.read_exact_at(&mut bytes, range.start)?;
+    Ok(bytes)
+}
