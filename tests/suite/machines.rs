@@ -6,6 +6,7 @@ mod crash;
 mod full_disk;
 mod missing_resources;
 mod old_disks;
+mod power_loss;
 mod snapshots;
 mod space;
 mod tampering;

@@ -1,0 +1,293 @@
+//! Power loss below a real file system: the store opens, has every acknowledged batch, and has no partial one.
+//!
+//! An unprivileged process runs a [`workload`] on a file system whose [`disk`] records every write and cache flush.
+//! For each chosen moment, the test rebuilds the disk as of that moment, mounts it, and checks the store. Each moment
+//! is tried twice: with all writes that the disk had received, and without some of those since its last flush.
+//!
+//! | variable | default | meaning |
+//! | --- | --- | --- |
+//! | `DRIFTLESS_RANDOM_CUTS` | 4 | moments at random places of the recording |
+//! | `DRIFTLESS_WORST_CUTS` | 4 | moments with the most at stake: see [`worst_moments`] |
+//! | `DRIFTLESS_FILE_SYSTEM` | `ext4` | also `xfs`, `btrfs`, or `overlay` for an overlay on ext4 |
+//! | `DRIFTLESS_SEED` | 0 | the first workload; a new one follows after each 100 moments of a kind |
+
+mod disk;
+mod reporting;
+mod workload;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use driftless_core::store::StoreEngine;
+use driftless_core::testing::random::Random;
+use driftless_core::testing::skipped;
+
+use self::disk::{BLOCK_BYTES, Disk, Image, Recorded, Request};
+
+/// Tells [`subprocess`] what to do.
+const ROLE: &str = "DRIFTLESS_POWER_LOSS_ROLE";
+const NOBODY: u32 = 65_534;
+const DISK_BYTES: u64 = 512 << 20;
+const CUTS_PER_WORKLOAD: u64 = 100;
+/// Time after which a process that uses the store counts as hung.
+const TIMEOUT_SECONDS: &str = "300";
+
+#[test]
+fn sled_keeps_acknowledged_writes() {
+    cut_power_in_own_namespace(StoreEngine::Sled);
+}
+
+#[test]
+fn redb_keeps_acknowledged_writes() {
+    cut_power_in_own_namespace(StoreEngine::Redb);
+}
+
+/// The entry point of the processes that the tests above start.
+#[test]
+#[ignore = "a part of the other tests"]
+fn subprocess() {
+    let Ok(role) = std::env::var(ROLE) else { return };
+    let number = |text: &str| text.parse().unwrap();
+    match role.split(' ').collect::<Vec<_>>()[..] {
+        ["cut", engine] => cut_power(engine.parse().unwrap()),
+        ["write", engine, seed, run] => workload::write(engine.parse().unwrap(), number(seed), number(run)),
+        ["check", seed, acknowledged] => workload::check(number(seed), number(acknowledged)),
+        ["foreign"] => reporting::open_foreign_store(),
+        _ => panic!("unknown role {role}"),
+    }
+}
+
+/// Runs the test in a mount namespace, so that its mounts end with it and no other process keeps them alive.
+fn cut_power_in_own_namespace(engine: StoreEngine) {
+    if !succeeds("[ $(id -u) = 0 ] && unshare --mount true && : <>/dev/fuse && losetup --find") {
+        return skipped("fuse-loop", "it needs root, mount namespaces, /dev/fuse and a free loop device");
+    }
+    let mkfs = mkfs_program();
+    if !succeeds(&format!("command -v {mkfs}")) {
+        return skipped(&mkfs, "it is not installed");
+    }
+    let mut command = Command::new("unshare");
+    command.arg("--mount").arg(std::env::current_exe().unwrap());
+    let output = with_role(&mut command, &format!("cut {engine}")).stderr(Stdio::inherit()).output().unwrap();
+    let has_run = String::from_utf8_lossy(&output.stdout).contains("1 passed");
+    assert!(output.status.success() && has_run, "see the report on standard error");
+}
+
+fn cut_power(engine: StoreEngine) {
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Machine::new(dir.path());
+    let (mut random_left, mut worst_left) =
+        (setting("DRIFTLESS_RANDOM_CUTS", 4), setting("DRIFTLESS_WORST_CUTS", 4));
+    let (mut seed, mut harmful) = (setting("DRIFTLESS_SEED", 0), 0);
+    while random_left + worst_left > 0 {
+        let (random_cuts, worst_cuts) =
+            (random_left.min(CUTS_PER_WORKLOAD), worst_left.min(CUTS_PER_WORKLOAD / 5));
+        let recording = machine.record(engine, seed);
+        let mut random = Random::new(seed);
+        let mut moments: BTreeSet<usize> = worst_moments(&recording).take(worst_cuts as usize).collect();
+        while (moments.len() as u64) < worst_cuts + random_cuts {
+            moments.insert(random.below(recording.len() as u64) as usize);
+        }
+        let failures = machine.replay(&recording, &moments, seed, &mut random);
+        let flushes = recording.iter().filter(|recorded| matches!(recorded.request, Request::Flush)).count();
+        eprintln!(
+            "{engine} on {}, seed {seed}: {random_cuts} random and {worst_cuts} worst moments of {} requests with \
+             {flushes} flushes, each with and without lost blocks: {failures} harmful",
+            file_system(),
+            recording.len(),
+        );
+        (random_left, worst_left) = (random_left - random_cuts, worst_left - worst_cuts);
+        (seed, harmful) = (seed + 1, harmful + failures);
+    }
+    assert_eq!(harmful, 0);
+}
+
+/// Returns the moments just before a flush, the most dangerous first.
+///
+/// The worst is one at which sled, without a flush in between, began a new segment and then overwrote old ones. Among
+/// equal moments, and with redb, more unflushed blocks are worse.
+fn worst_moments(recording: &[Recorded]) -> impl Iterator<Item = usize> {
+    let mut segment_blocks = BTreeSet::new();
+    let mut ranked = vec![];
+    let (mut has_grown, mut overwritten, mut unflushed) = (false, 0, 0);
+    for (moment, recorded) in recording.iter().enumerate() {
+        match &recorded.request {
+            Request::Flush => {
+                ranked.push((overwritten, unflushed, moment));
+                (has_grown, overwritten, unflushed) = (false, 0, 0);
+            }
+            Request::Write(blocks) => {
+                unflushed += blocks.len();
+                for (number, _) in blocks.iter().filter(|(_, block)| begins_sled_segment(block)) {
+                    let is_new = segment_blocks.insert(*number);
+                    has_grown |= is_new;
+                    overwritten += usize::from(has_grown && !is_new);
+                }
+            }
+        }
+    }
+    ranked.sort_unstable();
+    ranked.into_iter().rev().map(|(_, _, moment)| moment)
+}
+
+/// Recognises a segment's header by its log sequence number, a small multiple of 512 KiB with inverted bits.
+fn begins_sled_segment(block: &[u8; BLOCK_BYTES]) -> bool {
+    let lsn = i64::from_le_bytes(*block[4..].first_chunk().unwrap()) ^ i64::MAX;
+    (0..1 << 40).contains(&lsn) && lsn % (512 << 10) == 0
+}
+
+/// A freshly formatted disk, and the directory in which it is attached and mounted.
+struct Machine {
+    dir: PathBuf,
+    formatted: Image,
+}
+
+impl Machine {
+    fn new(dir: &Path) -> Self {
+        let image = dir.join("formatted");
+        File::create(&image).unwrap().set_len(DISK_BYTES).unwrap();
+        let mut mkfs = Command::new(mkfs_program());
+        if mkfs_program() == "mkfs.ext4" {
+            // Lazy initialisation would fill the recording with writes of its own.
+            mkfs.args([
+                "-b",
+                "4096",
+                "-N",
+                "512",
+                "-J",
+                "size=4",
+                "-E",
+                "lazy_itable_init=0,lazy_journal_init=0",
+            ]);
+        }
+        run(mkfs.arg("-q").arg(&image));
+        fs::create_dir(dir.join("mount")).unwrap();
+        File::create(dir.join("disk")).unwrap();
+        Self { dir: dir.to_owned(), formatted: Image::of(File::open(image).unwrap()) }
+    }
+
+    /// Runs the whole workload, and returns what the disk received.
+    fn record(&self, engine: StoreEngine, seed: u64) -> Vec<Recorded> {
+        let acknowledged = File::create(self.dir.join("acknowledged")).unwrap();
+        let disk =
+            Disk::attach(&self.dir.join("disk"), self.formatted.clone(), acknowledged.try_clone().ok());
+        let written = self.mounted(|home| {
+            (0..workload::RUNS).try_for_each(|number| {
+                let stdin = Stdio::from(acknowledged.try_clone().unwrap());
+                as_nobody(home, &format!("write {engine} {seed} {number}"), stdin)
+            })
+        });
+        let recording = disk.detach();
+        written.unwrap_or_else(|failure| panic!("the workload failed: {failure}"));
+        assert_eq!(acknowledged.metadata().unwrap().size(), workload::BATCHES);
+        recording
+    }
+
+    /// Checks the store at each moment, and returns the number of failures.
+    fn replay(
+        &self,
+        recording: &[Recorded],
+        moments: &BTreeSet<usize>,
+        seed: u64,
+        random: &mut Random,
+    ) -> u64 {
+        let mut flushed = self.formatted.clone();
+        let mut cached = vec![];
+        let mut failures = 0;
+        for (moment, Recorded { request, acknowledged }) in recording.iter().enumerate() {
+            if moments.contains(&moment) {
+                for kept_per_mille in [1_000, *random.pick(&[100, 500, 900, 980]).unwrap()] {
+                    let mut image = flushed.clone();
+                    image.write(cached.iter().filter(|_| random.chance(kept_per_mille)).cloned());
+                    let disk = Disk::attach(&self.dir.join("disk"), image, None);
+                    let role = format!("check {seed} {acknowledged}");
+                    if let Err(failure) = self.mounted(|home| as_nobody(home, &role, Stdio::null())) {
+                        eprintln!(
+                            "moment {moment}, {kept_per_mille} of 1,000 unflushed blocks kept: {failure}"
+                        );
+                        failures += 1;
+                    }
+                    disk.detach();
+                }
+            }
+            match request {
+                Request::Write(blocks) => cached.extend(blocks.iter().cloned()),
+                Request::Flush => flushed.write(cached.drain(..)),
+            }
+        }
+        failures
+    }
+
+    /// Mounts the attached disk while `work` runs in a directory that belongs to the unprivileged user.
+    fn mounted<T>(&self, work: impl FnOnce(&Path) -> T) -> T {
+        let root = self.dir.join("mount");
+        let kind = mkfs_program().replace("mkfs.", "");
+        run(Command::new("mount").args(["-t", &kind, "-o", "loop"]).arg(self.dir.join("disk")).arg(&root));
+        let mut home = root.clone();
+        if file_system() == "overlay" {
+            ["lower", "upper", "work", "merged"]
+                .iter()
+                .for_each(|dir| fs::create_dir_all(root.join(dir)).unwrap());
+            let layers = "lowerdir=lower,upperdir=upper,workdir=work";
+            run(Command::new("mount")
+                .args(["-t", "overlay", "-o", layers, "overlay", "merged"])
+                .current_dir(&root));
+            home.push("merged");
+        }
+        chown(&home, Some(NOBODY), Some(NOBODY)).unwrap();
+        let outcome = work(&home);
+        run(Command::new("umount").arg("--recursive").arg(&root));
+        outcome
+    }
+}
+
+/// Runs a role without privileges in a directory. The error is its panic message.
+fn as_nobody(home: &Path, role: &str, stdin: Stdio) -> Result<(), String> {
+    // The user may not search the directories above `home` and the program, so both arrive as open files.
+    let program = File::open(std::env::current_exe().unwrap()).unwrap();
+    let mut command = Command::new("env");
+    command.arg("--chdir").arg(home);
+    command.args(["setpriv", "--clear-groups", &format!("--reuid={NOBODY}"), &format!("--regid={NOBODY}")]);
+    command.args([
+        "sh",
+        "-c",
+        "exec 3<&1 >/dev/null; exec timeout -s KILL $0 /proc/self/fd/3 \"$@\"",
+        TIMEOUT_SECONDS,
+    ]);
+    let output = with_role(&mut command, role).stdin(stdin).stdout(program).output().unwrap();
+    let message = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(format!("{}: {}", output.status, message.trim())) }
+}
+
+/// Appends the arguments that make this test program run [`subprocess`].
+fn with_role<'a>(command: &'a mut Command, role: &str) -> &'a mut Command {
+    let (_, module) = module_path!().split_once("::").unwrap();
+    let test = format!("{module}::subprocess");
+    command.args(["--exact", &test, "--ignored", "--nocapture"]).env(ROLE, role).env("RUST_BACKTRACE", "0")
+}
+
+#[track_caller]
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn succeeds(script: &str) -> bool {
+    Command::new("sh").args(["-c", script]).output().unwrap().status.success()
+}
+
+fn file_system() -> String {
+    std::env::var("DRIFTLESS_FILE_SYSTEM").unwrap_or_else(|_| "ext4".to_owned())
+}
+
+fn mkfs_program() -> String {
+    format!("mkfs.{}", file_system().replace("overlay", "ext4"))
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
