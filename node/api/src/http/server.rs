@@ -3,8 +3,9 @@
 //! A stranger is a client that has not presented a certificate or token of the fleet. Strangers' connections
 //! are limited, in total and per address. So are the times for a handshake and for a request's head. A
 //! connection that exceeds a limit ends without affecting others. `server/places.rs` limits the connections,
-//! and `server/exchange.rs` answers one request.
+//! `server/exchange.rs` answers one request, and `server/credential.rs` ends transfers after a revocation.
 
+mod credential;
 mod exchange;
 mod places;
 
@@ -21,10 +22,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use self::credential::{RequestCredential, ResponseMonitor};
 use self::places::Places;
 use super::status_error::StatusError;
-use crate::Caller;
 
+pub use self::credential::Holder;
 pub(crate) use self::places::Newcomer;
 pub use self::places::RESERVED_FILES;
 
@@ -53,9 +55,6 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Identifies a client by its verified certificate chain. `None` leaves the connection anonymous.
 pub type Identify = Arc<dyn Fn(&[CertificateDer<'static>]) -> Option<Holder> + Send + Sync>;
-/// Returns the holder of a certificate or a token, unless it was revoked. The node asks at each request, and
-/// at each piece of a streamed answer.
-pub type Holder = Arc<dyn Fn() -> Option<Caller> + Send + Sync>;
 
 /// Certificates that the client presented: the leaf, then its issuer's. Each request of the connection
 /// carries them.
@@ -68,7 +67,7 @@ pub(crate) struct Presented(pub(crate) Arc<[CertificateDer<'static>]>);
 pub struct Stop {
     /// Turns true when the node stops.
     node: watch::Receiver<bool>,
-    holder: Option<Holder>,
+    credential: RequestCredential,
 }
 
 impl Stop {
@@ -81,19 +80,19 @@ impl Stop {
     }
 
     /// Records the caller of a request without a certificate.
-    pub(crate) fn asked_by(&mut self, holder: Holder) {
-        self.holder = Some(holder);
+    pub(crate) fn asked_by(&self, holder: Holder) {
+        self.credential.set(holder);
     }
 
     /// Returns the holder of the request's credential.
     pub(super) fn holder(&self) -> Option<Holder> {
-        self.holder.clone()
+        self.credential.holder()
     }
 
     /// Refuses a caller whose credential was revoked after the request began.
     pub(crate) fn check(stop: Option<&Self>) -> Result<(), StatusError> {
-        match stop.and_then(|stop| stop.holder.as_ref()) {
-            Some(holder) if holder().is_none() => Err(StatusError::refused_meanwhile()),
+        match stop {
+            Some(stop) if stop.credential.has_lapsed() => Err(StatusError::refused_meanwhile()),
             _ => Ok(()),
         }
     }
@@ -175,21 +174,26 @@ impl Server {
             None => newcomer.is_heard(),
         }
         let router = self.router;
-        let stop_of_requests = Stop { node: stop.clone(), holder: holder.clone() };
+        let monitor = ResponseMonitor::default();
+        let (node, responses) = (stop.clone(), monitor.clone());
         let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
-            match holder.as_ref().and_then(|holder| holder()) {
-                Some(caller) => drop(request.extensions_mut().insert(caller)),
+            let credential = RequestCredential::default();
+            match holder.as_ref().and_then(|holder| Some((holder()?, holder))) {
+                Some((caller, holder)) => {
+                    credential.set(Arc::clone(holder));
+                    request.extensions_mut().insert(caller);
+                }
                 None => drop(request.extensions_mut().insert(newcomer.clone())),
             }
-            request.extensions_mut().insert(stop_of_requests.clone());
+            request.extensions_mut().insert(Stop { node: node.clone(), credential: credential.clone() });
             request.extensions_mut().insert(Presented(Arc::clone(&presented)));
-            let answer = exchange::answer(router.clone(), request);
-            let newcomer = newcomer.clone();
+            let answer = exchange::answer(router.clone(), request, credential.clone());
+            let (newcomer, responses) = (newcomer.clone(), responses.clone());
             async move {
                 newcomer.is_heard();
                 let response = answer.await;
                 newcomer.is_heard();
-                Ok::<_, Infallible>(response)
+                Ok::<_, Infallible>(responses.monitor(response, credential))
             }
         });
         let connection = hyper::server::conn::http1::Builder::new()
@@ -200,6 +204,7 @@ impl Server {
         let mut connection = std::pin::pin!(connection);
         let served = tokio::select! {
             served = connection.as_mut() => served,
+            () = monitor.lapsed() => return tracing::debug!("connection closed: its credential is no longer valid"),
             () = stopped(&mut stop) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await

@@ -3,22 +3,27 @@
 //! A route may answer before it has read the whole request. If the connection closed then, a client that still
 //! sends would find a reset instead of the answer. So the server reads the rest and drops it, also after it
 //! has announced the end of the connection.
+//!
+//! A request's body fails once its credential is revoked or expires, and the client then gets 401.
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Bytes;
-use axum::http::{HeaderMap, HeaderValue, Version, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
+use axum::{BoxError, Router};
 use hyper::Request;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tower_service::Service as _;
 
+use super::credential::{CredentialLapsed, RequestCredential};
 use crate::BODY_BYTES_MAX;
 use crate::http::status_error::StatusError;
 
@@ -28,11 +33,21 @@ const REST_TIMEOUT: Duration = Duration::from_secs(30);
 const REST_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Answers one request.
-pub(super) async fn answer(mut router: Router, request: Request<Incoming>) -> Response {
+pub(super) async fn answer(
+    mut router: Router,
+    request: Request<Incoming>,
+    credential: RequestCredential,
+) -> Response {
     // Such a client sends its body only if the answer allows that.
     let may_keep_body = request.headers().contains_key(header::EXPECT);
     let (owner, mut unread) = oneshot::channel();
-    let request = request.map(|body| Lent { body: Some(body), owner: Some(owner) });
+    let was_cut = Arc::new(AtomicBool::new(false));
+    let request = request.map(|body| Lent {
+        body: Some(body),
+        owner: Some(owner),
+        credential,
+        was_cut: Arc::clone(&was_cut),
+    });
     let mut response = match check_host(request.version(), request.headers()) {
         Ok(()) => router.call(request).await.unwrap_or_else(|never| match never {}),
         Err(error) => {
@@ -40,6 +55,9 @@ pub(super) async fn answer(mut router: Router, request: Request<Incoming>) -> Re
             error.into_response()
         }
     };
+    if was_cut.load(Ordering::Relaxed) && response.status() != StatusCode::UNAUTHORIZED {
+        response = StatusError::refused_meanwhile().into_response();
+    }
     let Ok(rest) = unread.try_recv() else { return response };
     let is_short = rest.size_hint().upper().is_some_and(|bytes| bytes <= BODY_BYTES_MAX as u64);
     if may_keep_body || !is_short {
@@ -85,16 +103,22 @@ fn is_of_host(byte: &u8) -> bool {
 struct Lent {
     body: Option<Incoming>,
     owner: Option<oneshot::Sender<Incoming>>,
+    credential: RequestCredential,
+    /// Set once the body has failed because of its credential. Its reader gets nothing after that.
+    was_cut: Arc<AtomicBool>,
 }
 
 impl Body for Lent {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if self.was_cut.load(Ordering::Relaxed) {
+            return Poll::Ready(None);
+        }
         let frame = match &mut self.body {
             Some(body) => Pin::new(body).poll_frame(cx),
             None => Poll::Ready(None),
@@ -102,7 +126,11 @@ impl Body for Lent {
         if matches!(frame, Poll::Ready(None | Some(Err(_)))) {
             self.body = None;
         }
-        frame
+        if frame.is_ready() && self.credential.has_lapsed() {
+            self.was_cut.store(true, Ordering::Relaxed);
+            return Poll::Ready(Some(Err(CredentialLapsed.into())));
+        }
+        frame.map_err(BoxError::from)
     }
 
     fn is_end_stream(&self) -> bool {
