@@ -10,6 +10,7 @@
 //! All calls wait for the disk.
 
 mod incoming;
+mod quota;
 mod room;
 mod upload;
 
@@ -26,6 +27,7 @@ use crate::oci::MANIFEST_BYTES_MAX;
 use crate::{BlobId, Digest};
 
 pub use incoming::Incoming;
+pub use quota::{NamespaceUsage, Quotas};
 pub use room::{Claim, Disk, Limits, UNNAMED_STAY_MS, Usage};
 pub use upload::Upload;
 
@@ -72,6 +74,10 @@ struct Index {
     /// Bytes of incoming blobs once they are whole, and how many of them are not written yet.
     incoming_bytes: u64,
     unwritten_bytes: u64,
+    /// `None` at a node that serves one namespace, and therefore has no quotas.
+    quotas: Option<Quotas>,
+    /// Bytes of files and incoming blobs that count against each namespace's quota. No entry is zero.
+    charged_bytes: BTreeMap<String, u64>,
     pushes: u64,
     damaged: u64,
 }
@@ -161,11 +167,31 @@ impl Blobs {
 
     /// Takes one [`Blobs::hold`] back.
     pub(crate) fn release(&self, id: BlobId) {
-        if let btree_map::Entry::Occupied(mut held) = self.index().of_registry.entry(id) {
+        let mut index = self.index();
+        if let btree_map::Entry::Occupied(mut held) = index.of_registry.entry(id) {
             *held.get_mut() -= 1;
             if *held.get() == 0 {
-                held.remove();
+                let (id, _) = held.remove_entry();
+                self.end_grace(&mut index, &id);
             }
+        }
+    }
+
+    /// Notes that a client has deleted a blob from a repository.
+    pub(crate) fn discard(&self, id: &BlobId) {
+        self.end_grace(&mut self.index(), id);
+    }
+
+    /// Makes a blob evictable as soon as nothing refers to it, so that a deletion frees quota at once.
+    ///
+    /// The day of grace is for blobs whose manifest or release is still to come. [`Blobs::renew`] grants it again.
+    fn end_grace(&self, index: &mut Index, id: &BlobId) {
+        let Some(entry) = index.whole_mut(id).filter(|entry| entry.written_ms > 0) else { return };
+        entry.written_ms = 0;
+        if let Err(error) =
+            File::open(self.path(id, Form::Whole)).and_then(|file| file.set_modified(UNIX_EPOCH))
+        {
+            tracing::warn!(%error, digest = %id.digest, "a deleted blob may use quota for a day after a restart");
         }
     }
 
@@ -327,6 +353,7 @@ impl Index {
     fn put(&mut self, file: (BlobId, Form), size: u64, written_ms: u64) -> &mut Entry {
         self.take(&file);
         self.used_bytes += size;
+        self.charge(file.0.namespace(), size);
         let entry = Entry {
             size,
             written_ms,
@@ -339,7 +366,10 @@ impl Index {
     }
 
     fn take(&mut self, file: &(BlobId, Form)) {
-        self.used_bytes -= self.files.remove(file).map_or(0, |entry| entry.size);
+        if let Some(entry) = self.files.remove(file) {
+            self.used_bytes -= entry.size;
+            self.refund(file.0.namespace(), entry.size);
+        }
     }
 }
 

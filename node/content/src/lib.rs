@@ -2,7 +2,7 @@
 //!
 //! | module | what it does |
 //! | --- | --- |
-//! | [`blobs`] | keeps files under their digest, within a limit |
+//! | [`blobs`] | keeps files under their digest, within a limit and per-namespace quotas |
 //! | [`oci`] | reads what an image's index or manifest names |
 //! | [`release`] | reads a `Release` |
 //! | [`plan`] | decides what stays and what is missing |

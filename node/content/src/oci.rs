@@ -2,7 +2,7 @@
 
 mod reference;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -23,8 +23,10 @@ pub const MANIFESTS: [&str; 4] = [
 ];
 /// Largest manifest, in bytes. The distribution specification asks registries to take this much.
 pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;
-/// Annotation by which BuildKit ties an attestation to one image of an index.
-const ATTESTS: &str = "vnd.docker.reference.digest";
+/// Most bytes of all manifests of one release. A chart with 50 images for 8 platforms has some 2 MB.
+pub(crate) const RELEASE_MANIFEST_BYTES_MAX: u64 = 32 << 20;
+/// Longest media type, in bytes: RFC 6838, section 4.2.
+const MEDIA_TYPE_BYTES_MAX: usize = 255;
 
 /// A reference to a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,11 +56,38 @@ pub struct Manifest {
 }
 
 #[derive(Debug, Clone, Deserialize)]
+#[serde(from = "EntryFields")]
 struct Entry {
-    #[serde(flatten)]
     descriptor: Descriptor,
     platform: Option<Platform>,
-    annotations: Option<BTreeMap<String, String>>,
+    /// The image of the same index that this entry attests.
+    attests: Option<String>,
+}
+
+/// The JSON of an [`Entry`]. With `#[serde(flatten)]`, unknown fields would be buffered at many times their size.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct EntryFields {
+    #[serde(default)]
+    media_type: String,
+    digest: Digest,
+    size: Option<u64>,
+    platform: Option<Platform>,
+    annotations: Option<EntryAnnotations>,
+}
+
+#[derive(Deserialize)]
+struct EntryAnnotations {
+    /// BuildKit ties an attestation to one image of an index by this annotation.
+    #[serde(rename = "vnd.docker.reference.digest")]
+    attests: Option<String>,
+}
+
+impl From<EntryFields> for Entry {
+    fn from(EntryFields { media_type, digest, size, platform, annotations }: EntryFields) -> Self {
+        let attests = annotations.and_then(|annotations| annotations.attests);
+        Self { descriptor: Descriptor { media_type, digest, size }, platform, attests }
+    }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -85,12 +114,20 @@ pub(crate) fn is_foreign(media_type: &str) -> bool {
     media_type.contains(".foreign.") || media_type.contains(".nondistributable.")
 }
 
+/// Returns whether a tag is one under which cosign stores the signatures or attestations of an image.
+pub(crate) fn is_signature_tag(tag: &str) -> bool {
+    tag.strip_prefix("sha256-").is_some_and(|rest| rest.len() >= 64)
+}
+
 impl Manifest {
     /// Reads an index or a manifest. The error says why the bytes are none.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if manifest.manifests.is_none() && manifest.config.is_none() {
             return Err("it has neither manifests nor a config".to_owned());
+        }
+        if manifest.children(&Platforms::new()).any(|child| child.media_type.len() > MEDIA_TYPE_BYTES_MAX) {
+            return Err(format!("a media type has more than {MEDIA_TYPE_BYTES_MAX} bytes"));
         }
         Ok(manifest)
     }
@@ -103,13 +140,8 @@ impl Manifest {
         };
         let unwanted: BTreeSet<String> =
             entries().filter(|entry| !is_wanted(entry)).map(|entry| entry.descriptor.digest.into()).collect();
-        let attests_unwanted = move |entry: &&Entry| {
-            entry
-                .annotations
-                .as_ref()
-                .and_then(|all| all.get(ATTESTS))
-                .is_some_and(|of| unwanted.contains(of))
-        };
+        let attests_unwanted =
+            move |entry: &&Entry| entry.attests.as_ref().is_some_and(|of| unwanted.contains(of));
         let chosen: Vec<&Entry> =
             entries().filter(is_wanted).filter(|entry| !attests_unwanted(entry)).collect();
         let layers = self.layers.iter().flatten().filter(|layer| !layer.is_foreign());
@@ -142,7 +174,7 @@ mod tests {
         let entry = |name: &str, architecture: &str, attests: &str| {
             json!({"mediaType": MANIFEST, "digest": digest(name), "size": 1,
                 "platform": {"os": "linux", "architecture": architecture, "variant": name},
-                "annotations": {ATTESTS: digest(attests)}})
+                "annotations": {"vnd.docker.reference.digest": digest(attests)}})
         };
         let index = json!({"manifests": [
             entry("amd", "amd64", ""), entry("v6", "arm", ""), entry("v7", "arm", ""),

@@ -120,11 +120,38 @@ impl Planner {
         Ok(Self { memory: Memory::load(blobs.dir())?, manifests: Manifests::default(), blobs })
     }
 
+    /// Declares that [`Wishes::releases`] is the whole catalog, as at a hub, so that a missing release was deleted.
+    ///
+    /// A deleted release is then unpinned once no version of its app runs. Otherwise a tenant could never free it.
+    pub fn expect_whole_catalog(&mut self) {
+        self.memory.has_whole_catalog = true;
+    }
+
     /// Tells the store what stays, and returns the releases in the order in which to fetch them.
+    ///
+    /// Each release of a version in [`Wishes::runs`] counts as running, unless its app has keys and other content
+    /// already runs under that version.
     pub fn plan(&mut self, wishes: &Wishes, now_ms: u64) -> Result<Vec<Holding>, BlobError> {
+        let mut admitted = wishes.releases.clone();
+        admitted.retain(|release| {
+            !wishes.keys.contains_key(&release.version.app) || !self.memory.runs_other_content(release)
+        });
+        self.plan_admitting(wishes, &admitted, now_ms)
+    }
+
+    /// Plans as [`Planner::plan`] does, but only the `admitted` releases may start to count as running.
+    ///
+    /// A release that ran in the last plan goes on until its version stops running or an admitted one replaces it.
+    /// Any other release of a running version is [`Need::Desired`], so its signatures are checked.
+    pub fn plan_admitting(
+        &mut self,
+        wishes: &Wishes,
+        admitted: &[Arc<Release>],
+        now_ms: u64,
+    ) -> Result<Vec<Holding>, BlobError> {
         let mut holdings = vec![];
         let mut manifests = Manifests::default();
-        for (release, need) in self.memory.needs(wishes) {
+        for (release, need) in self.memory.needs(wishes, admitted) {
             let (descriptors, invalid) =
                 manifests.cover(&release, &wishes.platforms, (&self.manifests, &self.blobs), now_ms)?;
             let blobs = descriptors.into_iter().map(Covered::missing).collect();

@@ -100,6 +100,29 @@ impl Release {
         resource["status"][HELD_BY].is_object()
     }
 
+    /// Returns a digest of its artifacts, their image references and its platforms.
+    ///
+    /// This is the identity of the content. Name and version are not, because a release can be deleted and created
+    /// again, and neither is `spec.digest`, which covers only one artifact.
+    pub fn content_digest(&self) -> Digest {
+        let artifacts = self.artifacts.iter().map(|Artifact { descriptor, url, subject, .. }| {
+            // The URL of a chart may change in an existing release.
+            (
+                descriptor.digest,
+                &descriptor.media_type,
+                url.as_ref().filter(|_| descriptor.is_manifest()),
+                subject,
+            )
+        });
+        let identity = (artifacts.collect::<Vec<_>>(), &self.platforms);
+        Digest::of(&serde_json::to_vec(&identity).expect("strings and lists are valid JSON"))
+    }
+
+    /// Returns whether another release has the same version and the same content.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        self.version == other.version && self.content_digest() == other.content_digest()
+    }
+
     /// Names a blob in the release's namespace.
     pub fn blob(&self, digest: Digest) -> Option<BlobId> {
         BlobId::new(&self.version.namespace, digest)

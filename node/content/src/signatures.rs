@@ -6,29 +6,37 @@
 //! | a bundle | an in-toto statement with the image's digest | in the bundle's DSSE envelope |
 //!
 //! Certificates and transparency logs play no part. Attestations, such as the result of a scan, are no signatures.
+//!
+//! The check holds one file at a time, parses only the fields that it needs, and stops at the first valid signature.
+
+mod formats;
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey;
 
 use crate::Digest;
 use crate::blobs::{BlobError, Blobs};
-use crate::release::Release;
+use crate::oci::{MANIFEST_BYTES_MAX, Reference, is_signature_tag};
+use crate::release::{Artifact, Release};
+use formats::{Bundle, Layer, SignatureManifest, SimplePayload, Statement};
 
 const SIMPLE: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
-const SIMPLE_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
 /// The start of the media type of a bundle. Its version follows.
 const BUNDLE: &str = "application/vnd.dev.sigstore.bundle";
 const STATEMENT: &str = "application/vnd.in-toto+json";
 /// The predicate by which a statement is a signature.
 const PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
-/// Most signatures that count for one image, and most files read for them.
-const SIGNATURES_MAX: usize = 256;
+/// Most files that the check reads for one image.
+const FILES_MAX: usize = 256;
+/// Most bytes that the check reads for one image. A signature has a few kB, and an attestation beside it a few MB.
+const READ_BYTES_MAX: u64 = 64 << 20;
 
 /// Each of these refuses a key of another kind.
 const ALGORITHMS: [&dyn VerificationAlgorithm; 4] = [
@@ -53,16 +61,24 @@ pub enum Verdict {
     Refused(String),
 }
 
-/// The signatures of one image, as far as the node holds them.
+/// The search for a valid signature of one image, among the blobs that the node holds.
 struct Search<'a> {
+    keys: &'a Keys,
     release: &'a Release,
     blobs: &'a Blobs,
     now_ms: u64,
     image: Digest,
-    /// Signed messages that name the image, each with its signature.
-    found: Vec<(Vec<u8>, Vec<u8>)>,
-    reads: usize,
+    progress: SearchProgress,
+}
+
+#[derive(Default)]
+struct SearchProgress {
+    is_signed: bool,
+    /// Whether a signature names the image, whoever made it.
+    has_signature: bool,
     lacks_blob: bool,
+    files: usize,
+    read_bytes: u64,
 }
 
 impl Keys {
@@ -76,33 +92,22 @@ impl Keys {
     pub fn check(&self, release: &Release, blobs: &Blobs, now_ms: u64) -> Result<Verdict, BlobError> {
         let mut verdict =
             Verdict::Refused(format!("it has no image that {} could have signed", self.names()));
-        let images = release
-            .artifacts
-            .iter()
-            .filter(|found| found.descriptor.is_manifest() && found.subject.is_none());
-        for image in images {
+        for image in release.artifacts.iter().filter(|artifact| needs_signature(artifact)) {
             let digest = image.descriptor.digest;
-            let mut search =
-                Search { release, blobs, now_ms, image: digest, found: vec![], reads: 0, lacks_blob: false };
+            let progress = SearchProgress::default();
+            let mut search = Search { keys: self, release, blobs, now_ms, image: digest, progress };
             for artifact in release.artifacts.iter().filter(|found| found.subject == Some(digest)) {
                 search.manifest(artifact.descriptor.digest)?;
             }
-            if search
-                .found
-                .iter()
-                .take(SIGNATURES_MAX)
-                .any(|(message, signature)| self.signed(message, signature))
-            {
+            let found = search.progress;
+            if found.is_signed {
                 verdict = if verdict == Verdict::Open { verdict } else { Verdict::Signed };
-            } else if search.lacks_blob {
+            } else if found.lacks_blob {
                 verdict = Verdict::Open;
             } else {
                 let name = image.url.clone().unwrap_or_else(|| digest.to_string());
-                let has = if search.found.is_empty() { "is unsigned" } else { "has only other signatures" };
-                return Ok(Verdict::Refused(format!(
-                    "{name} {has}, and needs a signature by {}",
-                    self.names()
-                )));
+                let why = format!("{name} {}, and needs a signature by {}", found.outcome(), self.names());
+                return Ok(Verdict::Refused(why));
             }
         }
         Ok(verdict)
@@ -127,57 +132,110 @@ impl Keys {
 impl Search<'_> {
     /// Looks through a manifest. A registry without a list of referrers keeps bundles in an index.
     fn manifest(&mut self, digest: Digest) -> Result<(), BlobError> {
-        let manifest = json(&self.read(digest)?);
-        for digest in items(&manifest["manifests"]).filter_map(digest_of) {
-            self.manifest(digest)?;
+        let Some(manifest) = self.read_json::<SignatureManifest>(digest)? else { return Ok(()) };
+        for child in manifest.manifests.into_iter().flatten() {
+            self.manifest(child.digest)?;
         }
-        for layer in items(&manifest["layers"]) {
-            match (layer["mediaType"].as_str(), digest_of(layer)) {
-                (Some(SIMPLE), Some(digest)) => {
-                    let message = self.read(digest)?;
-                    if json(&message)["critical"]["image"]["docker-manifest-digest"] == self.image.to_string()
-                    {
-                        self.found.push((message, decoded(&layer["annotations"][SIMPLE_ANNOTATION])));
-                    }
-                }
-                (Some(media_type), Some(digest)) if media_type.starts_with(BUNDLE) => {
-                    let bundle = json(&self.read(digest)?);
-                    self.envelope(&bundle["dsseEnvelope"]);
-                }
-                _ => {}
+        for layer in manifest.layers.into_iter().flatten() {
+            if layer.media_type == SIMPLE {
+                self.simple(layer)?;
+            } else if layer.media_type.starts_with(BUNDLE)
+                && let Some(bundle) = self.read_json(layer.digest)?
+            {
+                self.bundle(bundle);
             }
         }
         Ok(())
     }
 
-    fn envelope(&mut self, envelope: &Value) {
-        let payload = decoded(&envelope["payload"]);
-        let statement = json(&payload);
-        let names_image =
-            items(&statement["subject"]).any(|subject| subject["digest"]["sha256"] == self.image.hex());
-        if names_image && envelope["payloadType"] == STATEMENT && statement["predicateType"] == PREDICATE {
+    fn simple(&mut self, layer: Layer) -> Result<(), BlobError> {
+        let Some(message) = self.read(layer.digest)? else { return Ok(()) };
+        let payload = serde_json::from_slice::<SimplePayload>(&message);
+        if payload.is_ok_and(|payload| payload.critical.image.digest == self.image) {
+            let signature = layer.annotations.and_then(|annotations| annotations.signature);
+            self.verify(&message, &signature.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    fn bundle(&mut self, Bundle { dsse_envelope: envelope }: Bundle) {
+        let Ok(payload) = STANDARD.decode(&envelope.payload) else { return };
+        let Ok(statement) = serde_json::from_slice::<Statement>(&payload) else { return };
+        let image = Some(self.image.hex());
+        let names_image = statement.subject.iter().any(|subject| subject.digest.sha256 == image);
+        if names_image && envelope.payload_type == STATEMENT && statement.predicate_type == PREDICATE {
             let head = format!("DSSEv1 {} {STATEMENT} {} ", STATEMENT.len(), payload.len());
             // Sigstore allows one signature in a bundle.
-            self.found
-                .push(([head.as_bytes(), &payload].concat(), decoded(&envelope["signatures"][0]["sig"])));
+            let signature = envelope.signatures.first().map_or("", |first| &first.sig);
+            self.verify(&[head.as_bytes(), &payload].concat(), signature);
         }
     }
 
-    /// Returns the bytes of a small blob, and none of a large or missing one.
-    fn read(&mut self, digest: Digest) -> Result<Vec<u8>, BlobError> {
-        self.reads += 1;
-        let Some(id) = self.release.blob(digest).filter(|_| self.reads <= SIGNATURES_MAX) else {
-            return Ok(vec![]);
-        };
+    /// Verifies a signature, given in base64, of a message that names the image.
+    fn verify(&mut self, message: &[u8], signature: &str) {
+        self.progress.has_signature = true;
+        self.progress.is_signed |=
+            STANDARD.decode(signature).is_ok_and(|signature| self.keys.signed(message, &signature));
+    }
+
+    /// Parses a blob. One with another structure holds no signature, and gives `None`.
+    fn read_json<T: DeserializeOwned>(&mut self, digest: Digest) -> Result<Option<T>, BlobError> {
+        Ok(self.read(digest)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+    }
+
+    /// Returns the bytes of a blob, or `None` if it is missing or larger than a manifest, or the search is over.
+    fn read(&mut self, digest: Digest) -> Result<Option<Vec<u8>>, BlobError> {
+        let progress = &mut self.progress;
+        let is_over = progress.is_signed || progress.is_exhausted();
+        let Some(id) = self.release.blob(digest).filter(|_| !is_over) else { return Ok(None) };
+        progress.files += 1;
+        let size = self.blobs.size(&id).unwrap_or_default();
+        if size > MANIFEST_BYTES_MAX {
+            return Ok(None);
+        }
+        progress.read_bytes += size;
+        if progress.is_exhausted() {
+            return Ok(None);
+        }
         match self.blobs.read_manifest(&id, self.now_ms) {
-            Err(BlobError::Wrong(_)) => Ok(vec![]),
+            Err(BlobError::Wrong(_)) => Ok(None),
             Err(BlobError::Missing) => {
-                self.lacks_blob = true;
-                Ok(vec![])
+                progress.lacks_blob = true;
+                Ok(None)
             }
-            read => read,
+            read => read.map(Some),
         }
     }
+}
+
+impl SearchProgress {
+    fn is_exhausted(&self) -> bool {
+        self.files > FILES_MAX || self.read_bytes > READ_BYTES_MAX
+    }
+
+    /// Describes an image for which the search found no valid signature.
+    fn outcome(&self) -> String {
+        if self.is_exhausted() {
+            format!(
+                "has more than {FILES_MAX} files or {} MiB of signatures and attestations",
+                READ_BYTES_MAX >> 20
+            )
+        } else if self.has_signature {
+            "has only other signatures".to_owned()
+        } else {
+            "is unsigned".to_owned()
+        }
+    }
+}
+
+/// Returns whether an artifact is an image.
+///
+/// The registry serves each artifact under its tag. So one that claims to be a signature, but has a tag that cosign
+/// does not use, counts as an image too.
+fn needs_signature(artifact: &Artifact) -> bool {
+    let tag = artifact.url.as_ref().and_then(|url| url.parse::<Reference>().ok()?.tag);
+    artifact.descriptor.is_manifest()
+        && (artifact.subject.is_none() || tag.is_some_and(|tag| !is_signature_tag(&tag)))
 }
 
 /// Returns the bare key in a PEM text.
@@ -187,20 +245,4 @@ fn key_in(pem: &str) -> Option<Vec<u8>> {
     let (_, key) = SubjectPublicKeyInfo::from_der(&der).ok()?;
     matches!(key.parsed().ok()?, PublicKey::EC(_) | PublicKey::RSA(_))
         .then(|| key.subject_public_key.data.to_vec())
-}
-
-fn json(bytes: &[u8]) -> Value {
-    serde_json::from_slice(bytes).unwrap_or_default()
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn digest_of(descriptor: &Value) -> Option<Digest> {
-    descriptor["digest"].as_str()?.parse().ok()
-}
-
-fn decoded(text: &Value) -> Vec<u8> {
-    text.as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default()
 }

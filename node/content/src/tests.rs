@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod lives;
+mod quotas;
 mod streams;
+mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,7 @@
 //! The hubs of the fleet, the features that they know, and the limits that they hold writes to.
 
 pub mod content;
+pub mod content_quota;
 pub mod site_addresses;
 pub mod site_limit;
 

@@ -3,7 +3,9 @@
 mod clients;
 mod machine;
 mod mirrors;
+mod revocation;
 mod signatures;
+mod tenants;
 
 use std::process::Command;
 

@@ -14,7 +14,9 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use driftless_content::blobs::{BlobError, Blobs};
 use driftless_content::plan::Holding;
+use driftless_content::release::Release;
 use driftless_content::{BlobId, Content, Digest, DigestError, Hasher, on_disk};
+use driftless_core::name::{Document, Kind};
 use driftless_fleet::hubs::content::{self as holders, LOST, UNDER_REPLICATED};
 use driftless_identity::caller::Right;
 use futures_util::StreamExt as _;
@@ -43,7 +45,9 @@ struct Parameters {
     size: Option<String>,
 }
 
-/// `GET /v1/content/{namespace}[?release=NAME]`: the releases with content. One release comes with its blobs.
+/// `GET /v1/content/{namespace}[?release=NAME]`: the releases with content, and at a hub the namespace's quota.
+///
+/// One release comes with its blobs.
 pub(crate) async fn list(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -51,13 +55,21 @@ pub(crate) async fn list(
     uri: Uri,
 ) -> Answer {
     check_reading_in(&caller, Some(&namespace))?;
-    planned(&api).await?;
+    let blobs = Arc::clone(&planned(&api).await?.blobs);
     let Parameters { release: chosen, .. } = query(&uri)?;
     let hubs = api.read(|held| holders::names(held)).await?.map_err(StatusError::internal)?;
+    // The node may still hold a deleted release of the same name, which must not pass for the present one.
+    let present = match chosen.as_ref().and_then(|name| Document::new(Kind::Release, &namespace, name).ok()) {
+        Some(document) => api.read(move |held| held.get(&document)).await?.map_err(StatusError::internal)?,
+        None => None,
+    };
+    let present = present.and_then(|view| Release::read(&view.resource));
     let holdings = holdings(&api);
     let shown = holdings.iter().filter(|holding| {
         let release = &holding.release;
-        release.version.namespace == namespace && chosen.as_ref().is_none_or(|name| *name == release.name)
+        release.version.namespace == namespace
+            && chosen.as_ref().is_none_or(|name| *name == release.name)
+            && present.as_ref().is_none_or(|present| present.is_same_as(release))
     });
     let items = shown.map(|holding| {
         let release = &holding.release;
@@ -72,7 +84,13 @@ pub(crate) async fn list(
             "blobs": chosen.as_ref().map(|_| &holding.blobs),
         })
     });
-    Ok(Json(json!({"items": items.collect::<Vec<_>>()})))
+    let mut answer = json!({"items": items.collect::<Vec<_>>()});
+    if api.local().site.is_none() && chosen.is_none() {
+        api.0.registry.uploads.expire(api.now_ms());
+        let usage = on_disk(move || blobs.namespace_usage(&namespace)).await;
+        answer["usage"] = json!(usage.map_err(StatusError::internal)?);
+    }
+    Ok(Json(answer))
 }
 
 /// `GET /v1/content/{namespace}/{digest}`: the bytes of a blob that a release names.
@@ -145,6 +163,9 @@ pub(crate) async fn push(
     let id = blob(&namespace, &digest)?;
     let size = query::<Parameters>(&uri)?.size.map_or(body.size_hint().exact(), |size| size.parse().ok());
     let size = size.ok_or_else(|| StatusError::bad_request("a push needs Content-Length, or size=BYTES"))?;
+    // A hub knows its quotas before it makes its first plan.
+    planned(&api).await?;
+    api.0.registry.uploads.expire(api.now_ms());
     let refused = |error| refusal(&id, &error);
     let (pushed, now_ms) = (id.clone(), api.now_ms());
     let mut incoming = on_disk(move || blobs.push(&pushed, size, now_ms)).await.map_err(refused)?;

@@ -26,7 +26,8 @@ use self::route::{Route, Target};
 use crate::http::gate::holder_of;
 use crate::http::metrics::Timed;
 use crate::http::request::bearer;
-use crate::{Api, Caller};
+use crate::http::server::Stop;
+use crate::{Api, Caller, StatusError};
 
 const API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 
@@ -35,7 +36,7 @@ const API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api
 pub(crate) struct Registry {
     /// The repositories of the last plan that a client has met.
     released: Mutex<Option<Arc<Released>>>,
-    uploads: uploads::Uploads,
+    pub(super) uploads: uploads::Uploads,
 }
 
 /// Returns the routes.
@@ -73,7 +74,10 @@ async fn answer(api: &Api, request: Request) -> Result<Response, Error> {
     if request.headers().contains_key(header::ORIGIN) {
         return Err(Error::new(StatusCode::FORBIDDEN, "DENIED", "web pages may not push"));
     }
-    push::answer(api, &caller, &route, request).await
+    let stop = request.extensions().get::<Stop>().cloned();
+    // A body that a revocation has cut off looks like any broken one to the route.
+    let pushed = push::answer(api, &caller, &route, request).await;
+    pushed.map_err(|error| Stop::check(stop.as_ref()).map_or_else(Error::from, |()| error))
 }
 
 /// Identifies the caller by a certificate, or by an access token: as the password of Basic authentication, or as bearer.
@@ -91,5 +95,9 @@ fn caller_of(api: &Api, request: &Request) -> Result<Caller, Error> {
         return Err(Error::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", advice));
     };
     let holder = holder_of(api, token, request.extensions().get())?;
-    Ok(holder().ok_or_else(crate::StatusError::refused_meanwhile)?)
+    let caller = holder().ok_or_else(StatusError::refused_meanwhile)?;
+    if let Some(stop) = request.extensions().get::<Stop>() {
+        stop.asked_by(holder);
+    }
+    Ok(caller)
 }

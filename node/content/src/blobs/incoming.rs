@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::room::Demand;
 use super::{BlobError, Blobs, Claim, Form, PUSH, create_dir, remove_file, sync_name};
 use crate::{BlobId, Digest};
 
@@ -38,9 +39,8 @@ impl Blobs {
             _ => self.remove(&mut index, &part).map(|()| 0)?,
         };
         index.take(&part);
-        let opened = self
-            .make_room(&mut index, (size, size - written), claim, now_ms)
-            .and_then(|()| self.create(&path));
+        let demand = Demand { unwritten: size - written, ..Demand::of_file(id.namespace(), size, claim) };
+        let opened = self.make_room(&mut index, &demand, now_ms).and_then(|()| self.create(&path));
         let file = opened.inspect_err(|_| {
             if written > 0 {
                 index.put(part, written, now_ms);
@@ -48,6 +48,7 @@ impl Blobs {
         })?;
         index.incoming_bytes += size;
         index.unwritten_bytes += size - written;
+        index.charge(id.namespace(), size);
         let blobs = Arc::clone(self);
         Ok(Incoming { blobs, id: id.clone(), path, file, size, written, is_push: false, begun_ms: now_ms })
     }
@@ -55,12 +56,13 @@ impl Blobs {
     /// Begins a push. Several clients may push one blob at a time.
     pub fn push(self: &Arc<Self>, id: &BlobId, size: u64, now_ms: u64) -> Result<Incoming, BlobError> {
         let mut index = self.index();
-        self.make_room(&mut index, (size, size), Claim::Since(now_ms), now_ms)?;
+        self.make_room(&mut index, &Demand::of_file(id.namespace(), size, Claim::Since(now_ms)), now_ms)?;
         index.pushes += 1;
         let path = self.dir.join(id.namespace()).join(format!("{}.{PUSH}", index.pushes));
         let file = self.create(&path)?;
         index.incoming_bytes += size;
         index.unwritten_bytes += size;
+        index.charge(id.namespace(), size);
         let blobs = Arc::clone(self);
         Ok(Incoming { blobs, id: id.clone(), path, file, size, written: 0, is_push: true, begun_ms: now_ms })
     }
@@ -123,6 +125,7 @@ impl Drop for Incoming {
     fn drop(&mut self) {
         let mut index = self.blobs.index();
         index.incoming_bytes -= self.size;
+        index.refund(self.id.namespace(), self.size);
         index.unwritten_bytes -= self.size - self.written;
         if self.is_push || index.whole(&self.id).is_some() {
             if let Err(error) = remove_file(&self.path) {

@@ -1,6 +1,7 @@
-//! Room for blobs: the limits, and the order in which blobs go.
+//! The limits of the blob store, and the order in which it evicts blobs.
 //!
-//! A blob gives way only to one with a stronger claim. So two releases never push each other out in turns.
+//! A blob is evicted only for one of the same namespace with a stronger claim, so two releases never evict each other in
+//! turns and no tenant evicts another's content. Garbage, which nothing refers to, is evicted for any namespace.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,6 +10,7 @@ use std::path::Path;
 use driftless_format::size::human_size;
 use serde::Serialize;
 
+use super::quota::cost;
 use super::{BlobError, Blobs, Entry, Form, Index};
 use crate::BlobId;
 
@@ -56,6 +58,24 @@ pub struct Usage {
     pub damaged: u64,
 }
 
+/// The space that further bytes of a namespace need.
+pub(super) struct Demand<'a> {
+    pub(super) namespace: &'a str,
+    /// Bytes that count against the store's limit.
+    pub(super) size: u64,
+    /// Bytes that are not on the disk yet.
+    pub(super) unwritten: u64,
+    /// Bytes that count against the namespace's quota.
+    pub(super) charge: u64,
+    pub(super) claim: Claim,
+}
+
+impl<'a> Demand<'a> {
+    pub(super) fn of_file(namespace: &'a str, size: u64, claim: Claim) -> Self {
+        Self { namespace, size, unwritten: size, charge: cost(size), claim }
+    }
+}
+
 impl Blobs {
     /// Takes the claims of all blobs that releases name, and removes what has to go now.
     pub fn keep(&self, claims: BTreeMap<BlobId, Claim>, now_ms: u64) -> io::Result<()> {
@@ -69,18 +89,14 @@ impl Blobs {
                 over.push(file.clone());
             }
         }
+        let earlier = index.claims.take().unwrap_or_default();
+        earlier.keys().filter(|id| !claims.contains_key(id)).for_each(|id| self.end_grace(&mut index, id));
         index.claims = Some(claims);
         over.iter().try_for_each(|file| self.let_go(&mut index, file))?;
         if index.files.is_empty() {
             return Ok(());
         }
-        // Other programs may have filled the disk, or an operator has lowered the limit.
-        let (lack, _) = self.lack(&index, 0, 0)?;
-        index
-            .giving_way(lack, Claim::Pinned, now_ms)
-            .0
-            .iter()
-            .try_for_each(|file| self.let_go(&mut index, file))
+        self.surplus(&index, now_ms)?.iter().try_for_each(|file| self.let_go(&mut index, file))
     }
 
     /// Returns what the store holds.
@@ -96,20 +112,84 @@ impl Blobs {
         })
     }
 
-    /// Makes room for a blob of which `unwritten` bytes are still to come. It removes nothing in vain.
+    /// Evicts blobs until a demand fits. It evicts nothing if that cannot succeed.
     pub(super) fn make_room(
         &self,
         index: &mut Index,
-        (size, unwritten): (u64, u64),
-        claim: Claim,
+        demand: &Demand<'_>,
         now_ms: u64,
     ) -> Result<(), BlobError> {
-        let (lack, why) = self.lack(index, size, unwritten)?;
-        let (files, freed) = index.giving_way(lack, claim, now_ms);
-        if freed < lack {
-            return Err(BlobError::NoRoom(why));
-        }
+        let files = self.evictions_for(index, demand, now_ms)?;
         Ok(files.iter().try_for_each(|file| self.let_go(index, file))?)
+    }
+
+    /// Returns the files whose eviction lets a demand fit into its namespace's quota and the store's limits.
+    pub(super) fn evictions_for(
+        &self,
+        index: &Index,
+        demand: &Demand<'_>,
+        now_ms: u64,
+    ) -> Result<Vec<(BlobId, Form)>, BlobError> {
+        let (disk, namespace) = ((self.measure)()?, demand.namespace);
+        let capacity = self.capacity(index, disk);
+        let quota = index.quota(namespace, capacity);
+        let charged = index.charged(namespace).saturating_add(demand.charge);
+        let mut over_quota = quota.map_or(0, |quota| charged.saturating_sub(quota));
+        let (mut lack, why) = self.lack(index, disk, demand.size, demand.unwritten);
+        let mut files = vec![];
+        if lack == 0 && over_quota == 0 {
+            return Ok(files);
+        }
+        for (file, entry) in index.evictable(demand.claim, now_ms) {
+            let is_own = file.0.namespace() == namespace;
+            if (lack > 0 && (is_own || index.claim(&file.0).is_none())) || (is_own && over_quota > 0) {
+                lack = lack.saturating_sub(entry.size);
+                over_quota = over_quota.saturating_sub(if is_own { cost(entry.size) } else { 0 });
+                files.push(file.clone());
+            }
+        }
+        match (over_quota, lack) {
+            (0, 0) => Ok(files),
+            (0, _) if quota.is_some() => Err(BlobError::NoRoom(format!(
+                "{why}. Namespace {namespace} is within its quota, but others stored more than theirs before the quotas \
+                 changed; an admin of the fleet sees each with `driftless catalog quota -n NAMESPACE`"
+            ))),
+            (0, _) => Err(BlobError::NoRoom(why)),
+            _ => Err(BlobError::NoRoom(index.usage_of(namespace, capacity).refusal(namespace))),
+        }
+    }
+
+    /// Returns the files to evict because other programs have filled the disk, or an operator has lowered the limit.
+    ///
+    /// A namespace loses releases only while it exceeds its quota, so it does not pay for another's pinned content.
+    fn surplus(&self, index: &Index, now_ms: u64) -> io::Result<Vec<(BlobId, Form)>> {
+        let disk = (self.measure)()?;
+        let capacity = self.capacity(index, disk);
+        let (mut lack, _) = self.lack(index, disk, 0, 0);
+        let mut files = vec![];
+        if lack == 0 {
+            return Ok(files);
+        }
+        let mut excess = BTreeMap::new();
+        for (file, entry) in index.evictable(Claim::Pinned, now_ms) {
+            let namespace = file.0.namespace();
+            let excess = excess.entry(namespace).or_insert_with(|| {
+                index.charged(namespace).saturating_sub(index.quota(namespace, capacity).unwrap_or(0))
+            });
+            if lack > 0 && (*excess > 0 || index.claim(&file.0).is_none()) {
+                lack = lack.saturating_sub(entry.size);
+                *excess = excess.saturating_sub(cost(entry.size));
+                files.push(file.clone());
+            }
+        }
+        Ok(files)
+    }
+
+    /// Returns the bytes that all blobs together may take: the limit, or less if the disk is too full for it.
+    pub(super) fn capacity(&self, index: &Index, disk: Disk) -> u64 {
+        let on_disk = index.used_bytes + index.incoming_bytes - index.unwritten_bytes;
+        let available = on_disk.saturating_add(disk.free_bytes).saturating_sub(self.limits.free_on(disk));
+        available.min(self.limits.bytes_on(disk))
     }
 
     /// Refuses a write that would take from the disk's free share.
@@ -127,45 +207,34 @@ impl Blobs {
     }
 
     /// Returns the bytes that have to go before a further blob fits, and the limit that demands it.
-    fn lack(&self, index: &Index, size: u64, unwritten: u64) -> io::Result<(u64, String)> {
-        let disk = (self.measure)()?;
+    fn lack(&self, index: &Index, disk: Disk, size: u64, unwritten: u64) -> (u64, String) {
         let limit = self.limits.bytes_on(disk);
         let over_limit = (index.used_bytes + index.incoming_bytes).saturating_add(size).saturating_sub(limit);
         let needed = (self.limits.free_on(disk) + index.unwritten_bytes).saturating_add(unwritten);
         let over_disk = needed.saturating_sub(disk.free_bytes);
-        Ok(if over_limit > over_disk {
+        if over_limit > over_disk {
             (over_limit, format!("it does not fit into the --content-limit of {}", human_size(limit)))
         } else {
             (over_disk, self.limits.disk_is_full())
-        })
+        }
     }
 }
 
 impl Index {
-    fn claim(&self, id: &BlobId) -> Option<Claim> {
+    pub(super) fn claim(&self, id: &BlobId) -> Option<Claim> {
         let claims = self.claims.as_ref().filter(|_| !self.of_registry.contains_key(id));
         claims.map_or(Some(Claim::Pinned), |claims| claims.get(id).copied())
     }
 
-    /// Returns the files with the weakest claims below `claim` that free `lack` bytes, and their bytes.
-    fn giving_way(&self, lack: u64, claim: Claim, now_ms: u64) -> (Vec<(BlobId, Form)>, u64) {
-        if lack == 0 {
-            return (vec![], 0);
-        }
-        let gives_way = |id, entry: &Entry| match self.claim(id) {
+    /// Returns the files whose claim is weaker than `claim`, the weakest first.
+    fn evictable(&self, claim: Claim, now_ms: u64) -> Vec<(&(BlobId, Form), &Entry)> {
+        let is_weaker = |id, entry: &Entry| match self.claim(id) {
             Some(own) => own < claim,
             None => now_ms.saturating_sub(entry.written_ms) >= UNNAMED_STAY_MS,
         };
-        let mut files: Vec<_> = self.files.iter().filter(|((id, _), entry)| gives_way(id, entry)).collect();
-        files.sort_by_key(|((id, form), entry)| (self.claim(id), *form, entry.written_ms));
-        let mut freed = 0;
-        let needed = files.into_iter().map_while(|(file, entry)| {
-            (freed < lack).then(|| {
-                freed += entry.size;
-                file.clone()
-            })
-        });
-        (needed.collect(), freed)
+        let mut files: Vec<_> = self.files.iter().filter(|((id, _), entry)| is_weaker(id, entry)).collect();
+        files.sort_by_cached_key(|((id, form), entry)| (self.claim(id), *form, entry.written_ms));
+        files
     }
 }
 

@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha512};
 
+use super::quota::cost;
+use super::room::Demand;
 use super::{BlobError, Blobs, Claim, Form, PUSH, remove_file, sync_name};
 use crate::registry::AnyDigest;
 use crate::{BlobId, Digest, Hasher};
@@ -31,6 +33,7 @@ impl Blobs {
         index.pushes += 1;
         let path = self.dir.join(namespace).join(format!("{}.{PUSH}", index.pushes));
         self.create(&path)?;
+        index.charge(namespace, 0);
         Ok(Upload { blobs: Arc::clone(self), place, path, hasher: Hasher::default(), written: 0 })
     }
 }
@@ -41,13 +44,25 @@ impl Upload {
         self.written
     }
 
+    /// Returns the bytes that have come. The caller limits their number.
+    pub fn read(&self) -> io::Result<Vec<u8>> {
+        fs::read(&self.path)
+    }
+
+    /// Checks that this many further bytes can fit, so that an oversized upload fails before it evicts anything.
+    pub fn check_room(&self, length: u64, now_ms: u64) -> Result<(), BlobError> {
+        self.blobs.evictions_for(&self.blobs.index(), &self.demand(length, now_ms), now_ms).map(drop)
+    }
+
     /// Appends bytes, if the store has room for them. After an error, the caller drops the value.
     pub fn write(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), BlobError> {
         let length = bytes.len() as u64;
         {
             let mut index = self.blobs.index();
-            self.blobs.make_room(&mut index, (length, length), Claim::Since(now_ms), now_ms)?;
+            self.blobs.make_room(&mut index, &self.demand(length, now_ms), now_ms)?;
             index.incoming_bytes += length;
+            index.refund(self.place.namespace(), self.written);
+            index.charge(self.place.namespace(), self.written + length);
         }
         self.written += length;
         self.hasher.update(bytes);
@@ -79,11 +94,19 @@ impl Upload {
         self.blobs.changed.send_replace(());
         Ok(digest)
     }
+
+    fn demand(&self, length: u64, now_ms: u64) -> Demand<'_> {
+        let charge = cost(self.written.saturating_add(length)) - cost(self.written);
+        Demand { charge, ..Demand::of_file(self.place.namespace(), length, Claim::Since(now_ms)) }
+    }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        self.blobs.index().incoming_bytes -= self.written;
+        let mut index = self.blobs.index();
+        index.incoming_bytes -= self.written;
+        index.refund(self.place.namespace(), self.written);
+        drop(index);
         if let Err(error) = remove_file(&self.path) {
             tracing::warn!(%error, path = %self.path.display(), "an unfinished upload stays on the disk");
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::BlobId;
 use crate::blobs::{BlobError, Blobs};
-use crate::oci::{Descriptor, Manifest, Platforms};
+use crate::oci::{Descriptor, MANIFEST_BYTES_MAX, Manifest, Platforms, RELEASE_MANIFEST_BYTES_MAX};
 use crate::release::Release;
 
 /// Most blobs of one release. A chart with 50 images for 8 platforms has some 5,000.
@@ -41,6 +41,7 @@ impl Manifests {
         let mut seen = BTreeSet::new();
         let mut covered = vec![];
         let mut invalid = None;
+        let mut manifest_bytes = 0;
         while let Some(descriptor) = waiting.pop_front() {
             if !seen.insert((descriptor.digest, descriptor.is_manifest())) {
                 continue;
@@ -49,6 +50,12 @@ impl Manifests {
                 return Ok((covered, Some(format!("it has more than {BLOBS_MAX} blobs"))));
             }
             if let Some(id) = release.blob(descriptor.digest).filter(|_| descriptor.is_manifest()) {
+                manifest_bytes += known.1.size(&id).unwrap_or_default().min(MANIFEST_BYTES_MAX);
+                if manifest_bytes > RELEASE_MANIFEST_BYTES_MAX {
+                    let why =
+                        format!("its manifests have more than {} MiB", RELEASE_MANIFEST_BYTES_MAX >> 20);
+                    return Ok((covered, Some(why)));
+                }
                 match self.read(&id, known, now_ms)?.as_deref() {
                     Some(Ok(manifest)) => waiting.extend(manifest.children(&platforms).cloned()),
                     Some(Err(why)) => invalid = Some(format!("{} is no manifest: {why}", id.digest)),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Need, Wishes};
 use crate::Digest;
 use crate::blobs::{create_dir, sync_name};
-use crate::release::Release;
+use crate::release::{Release, Version};
 
 const FILE: &str = "pinned.json";
 
@@ -22,6 +22,8 @@ const FILE: &str = "pinned.json";
 pub(super) struct Memory {
     now: Pins,
     saved: Pins,
+    /// See [`super::Planner::expect_whole_catalog`].
+    pub(super) has_whole_catalog: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -42,46 +44,76 @@ impl Memory {
                 Pins::default()
             }),
         };
-        Ok(Self { now: saved.clone(), saved })
+        Ok(Self { now: saved.clone(), saved, has_whole_catalog: false })
     }
 
     /// Returns each release with its need. It notes which releases have stopped running.
-    pub(super) fn needs(&mut self, wishes: &Wishes) -> Vec<(Arc<Release>, Need)> {
-        let remembered = self.now.before.iter().chain(&self.now.runs);
-        let known: BTreeMap<String, Arc<Release>> = remembered
-            .chain(&wishes.releases)
-            .map(|release| (Self::key(release), Arc::clone(release)))
-            .collect();
-        let runs = |release: &Arc<Release>| wishes.runs.contains(&release.version);
-        let left: Vec<Arc<Release>> =
-            self.now.runs.iter().filter(|release| !runs(release)).cloned().collect();
-        if !left.is_empty() {
-            let app = |release: &Release| (release.version.namespace.clone(), release.version.app.clone());
-            let mut unchanged: BTreeSet<_> = self.now.runs.iter().map(|release| app(release)).collect();
-            left.iter().for_each(|release| _ = unchanged.remove(&app(release)));
-            self.now.before.retain(|release| unchanged.contains(&app(release)));
-            self.now.before.extend(left);
+    pub(super) fn needs(&mut self, wishes: &Wishes, admitted: &[Arc<Release>]) -> Vec<(Arc<Release>, Need)> {
+        let [ran, listed] = [&self.now.runs, &wishes.releases].map(|releases| by_key(releases));
+        let mut known = by_key(&self.now.before);
+        known.extend(ran.clone());
+        known.extend(listed.clone());
+        let admitted = by_key(admitted);
+        let replaced: BTreeSet<&Version> = admitted.values().map(|release| &release.version).collect();
+        let mut runs = known.clone();
+        runs.retain(|key, release| {
+            let goes_on =
+                ran.contains_key(key) && (listed.contains_key(key) || !replaced.contains(&release.version));
+            wishes.runs.contains(&release.version) && (admitted.contains_key(key) || goes_on)
+        });
+        self.retire(
+            ran.into_iter().filter(|(key, _)| !runs.contains_key(key)).map(|(_, left)| left).collect(),
+        );
+        self.now.runs = runs.values().cloned().collect();
+        if self.has_whole_catalog {
+            let apps: BTreeSet<_> = wishes.runs.iter().map(|runs| (&runs.namespace, &runs.app)).collect();
+            self.now.before.retain(|release| {
+                listed.contains_key(&Self::key(release))
+                    || apps.contains(&(&release.version.namespace, &release.version.app))
+            });
         }
-        self.now.runs = known.values().filter(|release| runs(release)).cloned().collect();
-        let keys = |releases: &[Arc<Release>]| releases.iter().map(|found| Self::key(found)).collect();
-        let [before, listed]: [BTreeSet<String>; 2] = [keys(&self.now.before), keys(&wishes.releases)];
+        let before = by_key(&self.now.before);
         let needs = known.into_iter().filter_map(|(key, release)| {
+            let is_listed = listed.contains_key(&key);
+            let is_in = |versions: &BTreeSet<Version>| is_listed && versions.contains(&release.version);
             let need = [
-                (Need::Runs, runs(&release)),
-                (Need::Desired, wishes.desired.contains(&release.version)),
-                (Need::Next, wishes.next.contains(&release.version)),
-                (Need::Pinned, release.is_pinned && listed.contains(&key)),
-                (Need::Before, before.contains(&key)),
-                (Need::Spare, listed.contains(&key)),
+                (Need::Runs, runs.contains_key(&key)),
+                (Need::Desired, is_in(&wishes.desired) || is_in(&wishes.runs)),
+                (Need::Next, is_in(&wishes.next)),
+                (Need::Pinned, is_listed && release.is_pinned),
+                (Need::Before, before.contains_key(&key)),
+                (Need::Spare, is_listed),
             ];
             Some((release, need.into_iter().find(|(_, holds)| *holds)?.0))
         });
         needs.collect()
     }
 
+    /// Returns whether the last plan ran a release's version, but with other content.
+    pub(super) fn runs_other_content(&self, release: &Release) -> bool {
+        let of_version = || self.now.runs.iter().filter(|runs| runs.version == release.version);
+        of_version().next().is_some() && !of_version().any(|runs| runs.is_same_as(release))
+    }
+
+    /// Records releases that have stopped running as the previous ones of their apps.
+    ///
+    /// This also unpins the previous releases of apps that no longer run, but only in the namespaces that changed.
+    fn retire(&mut self, left: Vec<Arc<Release>>) {
+        let app = |release: &Release| (release.version.namespace.clone(), release.version.app.clone());
+        let mut unchanged: BTreeSet<_> = self.now.runs.iter().map(|release| app(release)).collect();
+        left.iter().for_each(|release| _ = unchanged.remove(&app(release)));
+        let changed: BTreeSet<&String> = left.iter().map(|release| &release.version.namespace).collect();
+        self.now.before.retain(|release| {
+            !changed.contains(&release.version.namespace) || unchanged.contains(&app(release))
+        });
+        self.now.before.extend(left);
+    }
+
     /// Returns the blobs that a pinned release covered in the last plan.
     pub(super) fn covered(&self, release: &Release) -> impl Iterator<Item = Digest> {
-        self.now.covered.get(&Self::key(release)).into_iter().flatten().copied()
+        // Files of earlier builds have keys without a digest.
+        let by_name = || self.now.covered.get(&format!("{}/{}", release.version.namespace, release.name));
+        self.now.covered.get(&Self::key(release)).or_else(by_name).into_iter().flatten().copied()
     }
 
     /// Takes the blobs of the pinned releases, and writes the file if anything has changed.
@@ -102,7 +134,13 @@ impl Memory {
         Ok(())
     }
 
+    /// Identifies a release. A name alone does not, because it can be used again for other content.
     pub(super) fn key(release: &Release) -> String {
-        format!("{}/{}", release.version.namespace, release.name)
+        let Version { namespace, version, .. } = &release.version;
+        format!("{namespace}/{}:{version}@{}", release.name, release.content_digest())
     }
+}
+
+fn by_key(releases: &[Arc<Release>]) -> BTreeMap<String, Arc<Release>> {
+    releases.iter().map(|release| (Memory::key(release), Arc::clone(release))).collect()
 }

@@ -1,6 +1,6 @@
 //! The file in which a hub keeps its repositories: one line of JSON for each change.
 //!
-//! The hub reads all lines when it starts. It rewrites the file if most lines are outdated, or if one is damaged.
+//! The hub reads all lines when it starts. It rewrites the file whenever most lines are outdated, or one is damaged.
 //! The hub answers a client only after its line is on disk. Other hubs bring back what a disk has lost.
 
 use std::fs::{self, File};
@@ -26,7 +26,6 @@ pub(super) struct Journal {
 /// What a start found.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    pub(super) lines: usize,
     pub(super) damaged: usize,
 }
 
@@ -44,7 +43,6 @@ impl Journal {
         let (mut found, mut line) = (Found::default(), vec![]);
         while file.read_until(b'\n', &mut line)? > 0 {
             let is_taken = line.ends_with(b"\n") && serde_json::from_slice(&line).is_ok_and(&mut take);
-            found.lines += 1;
             found.damaged += usize::from(!is_taken && line != b"\n");
             line.clear();
         }
@@ -60,6 +58,8 @@ impl Journal {
             sync_name(&path)?;
         }
         if std::mem::replace(&mut self.is_torn, true) {
+            // A compaction that failed after its rename may have left the file's name unsynced.
+            sync_name(&path)?;
             file.write_all(b"\n")?;
         }
         write_lines(&file, lines.iter())?;

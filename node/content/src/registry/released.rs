@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::{AnyDigest, Key, Link, Name, Outline, Repository};
 use crate::BlobId;
 use crate::blobs::{BlobError, Blobs};
-use crate::oci::{MANIFESTS, Reference};
+use crate::oci::{MANIFESTS, RELEASE_MANIFEST_BYTES_MAX, Reference};
 use crate::plan::{Holding, Trust};
 
 /// The repositories of one plan.
@@ -95,15 +95,21 @@ pub fn folder_of(registry: &str) -> String {
 
 impl Walked {
     /// Adds a manifest and all below it, as far as the store holds the manifests.
+    ///
+    /// It stops where the planner does, which reports such a release as invalid.
     fn walk(&mut self, top: Link, (namespace, blobs): (&str, &Blobs), now_ms: u64) -> Result<(), BlobError> {
         let mut open = vec![top];
-        while let Some(mut link) = open.pop() {
+        let mut read_bytes = 0;
+        while let Some(mut link) = open.pop().filter(|_| read_bytes <= RELEASE_MANIFEST_BYTES_MAX) {
             let key = Key::Manifest(link.digest.clone());
             let Some(id) = BlobId::new(namespace, link.stored).filter(|_| !self.0.contains_key(&key)) else {
                 continue;
             };
             let outline = match blobs.read_manifest(&id, now_ms) {
-                Ok(bytes) => Outline::parse(&bytes).ok(),
+                Ok(bytes) => {
+                    read_bytes += bytes.len() as u64;
+                    Outline::parse(&bytes).ok()
+                }
                 Err(BlobError::Missing | BlobError::Wrong(_)) => None,
                 Err(error) => return Err(error),
             };

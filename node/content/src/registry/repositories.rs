@@ -18,10 +18,13 @@ use crate::BlobId;
 use crate::blobs::{BlobError, Blobs};
 use crate::oci::{MANIFESTS, is_repository, is_tag};
 
-/// Most keys of all repositories up to which a hub takes new ones from clients. Each takes some 700 bytes of memory.
-const KEYS_MAX: usize = 1_000_000;
-/// Outdated lines of the journal that are not worth a rewrite.
-const OUTDATED_LINES_MIN: usize = 1_000;
+/// Most entries of all repositories up to which a hub accepts new ones from clients. Namespaces get equal shares.
+/// Each entry takes some 700 bytes of memory.
+const ENTRIES_MAX: usize = 1_000_000;
+/// Number of a manifest's references that take as much memory as one entry, and count as one.
+const CHILDREN_PER_ENTRY: usize = 20;
+/// Outdated entries of the journal that are not worth a rewrite.
+const OUTDATED_ENTRIES_MIN: usize = 1_000;
 
 /// The name of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -63,6 +66,10 @@ struct State {
     /// These changes. Numbers count the changes of this run.
     changes: BTreeMap<u64, Arc<Change>>,
     last: u64,
+    /// The entries that `changes` count for, by namespace.
+    entries: BTreeMap<String, usize>,
+    /// The entries that the journal has gained since it was last compacted, and those that it kept then.
+    journal_entries: usize,
 }
 
 /// One repository.
@@ -75,6 +82,7 @@ impl Repositories {
         let mut state = State::default();
         let found = journal.read(|change: Change| {
             let is_valid = change.is_valid();
+            state.journal_entries += change.entries();
             if is_valid && state.is_news(&change) {
                 state.take(change, &blobs);
             }
@@ -86,11 +94,8 @@ impl Repositories {
                 "the journal of repositories has damaged lines; the hub drops them"
             );
         }
-        let is_due = found.damaged > 0 || found.lines > 2 * state.changes.len() + OUTDATED_LINES_MIN;
-        // A full disk must not keep the node from starting.
-        if is_due && let Err(error) = journal.rewrite(state.changes.values()) {
-            tracing::warn!(%error, "the journal of repositories stays as it is");
-            journal.note_torn();
+        if found.damaged > 0 || state.is_journal_outdated() {
+            compact(&mut journal, state.snapshot());
         }
         let last = watch::Sender::new(state.last);
         Ok(Self { blobs, journal: Mutex::new(journal), state: RwLock::new(state), last })
@@ -137,9 +142,14 @@ impl Repositories {
     ) -> Result<(), BlobError> {
         let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
         let state = self.state();
-        if state.changes.len() >= KEYS_MAX && links.iter().any(|(key, _)| state.change(name, key).is_none()) {
+        let share = ENTRIES_MAX / self.blobs.tenant_count(&name.namespace);
+        let grows = |(key, link): &(Key, Option<Link>)| {
+            state.change(name, key).map_or(0, Change::entries) < entries_of(link.as_ref())
+        };
+        if state.entries.get(&name.namespace).is_some_and(|used| *used >= share) && links.iter().any(grows) {
             return Err(BlobError::NoRoom(format!(
-                "the hub's repositories have {KEYS_MAX} tags, manifests and blobs"
+                "namespace {} has used its share of {share} tags, manifests and blobs at this hub",
+                name.namespace
             )));
         }
         if let [(Key::Manifest(gone), None)] = &links[..] {
@@ -189,11 +199,24 @@ impl Repositories {
         journal.append(&changes)?;
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         for change in changes {
-            if state.is_news(&change) {
-                state.take(change, &self.blobs);
+            state.journal_entries += change.entries();
+            if !state.is_news(&change) {
+                continue;
             }
+            if let (Key::Blob(_), None) = (&change.key, &change.link) {
+                let deleted = state.link(&change.name, &change.key);
+                let deleted = deleted.and_then(|link| BlobId::new(&change.name.namespace, link.stored));
+                deleted.iter().for_each(|id| self.blobs.discard(id));
+            }
+            state.take(change, &self.blobs);
         }
         self.last.send_replace(state.last);
+        // Otherwise a client that pushes one tag again and again would fill the disk of all namespaces.
+        if state.is_journal_outdated() {
+            let current = state.snapshot();
+            drop(state);
+            compact(journal, current);
+        }
         Ok(())
     }
 
@@ -202,7 +225,29 @@ impl Repositories {
     }
 }
 
+/// Rewrites the journal with the current changes. A full disk must neither stop the node nor fail a durable write.
+fn compact(journal: &mut Journal, current: Vec<Arc<Change>>) {
+    if let Err(error) = journal.rewrite(current.into_iter()) {
+        tracing::warn!(%error, "the journal of repositories could not be compacted");
+        journal.note_torn();
+    }
+}
+
+fn entries_of(link: Option<&Link>) -> usize {
+    1 + link.map_or(0, |link| link.children.len() / CHILDREN_PER_ENTRY)
+}
+
 impl State {
+    fn is_journal_outdated(&self) -> bool {
+        self.journal_entries > 2 * self.entries.values().sum::<usize>() + OUTDATED_ENTRIES_MIN
+    }
+
+    /// Returns the current changes for a compaction, and starts the count towards the next one.
+    fn snapshot(&mut self) -> Vec<Arc<Change>> {
+        self.journal_entries = self.entries.values().sum();
+        self.changes.values().cloned().collect()
+    }
+
     fn change(&self, name: &Name, key: &Key) -> Option<&Change> {
         self.changes.get(self.repositories.get(name)?.get(key)?).map(Arc::as_ref)
     }
@@ -227,14 +272,21 @@ impl State {
         self.last += 1;
         let before =
             self.repositories.entry(change.name.clone()).or_default().insert(change.key.clone(), self.last);
+        let entries = self.entries.entry(change.name.namespace.clone()).or_default();
+        *entries += change.entries();
         self.changes.insert(self.last, Arc::new(change));
         if let Some(before) = before.and_then(|number| self.changes.remove(&number)) {
+            *entries -= before.entries();
             before.held().for_each(|id| blobs.release(id));
         }
     }
 }
 
 impl Change {
+    fn entries(&self) -> usize {
+        entries_of(self.link.as_ref())
+    }
+
     /// Orders the writes of one key. The link decides between those of a hub and its copy.
     fn rank(&self) -> (u64, &str, Option<(&AnyDigest, &Option<String>)>) {
         (self.time, &self.hub, self.link.as_ref().map(|link| (&link.digest, &link.media_type)))

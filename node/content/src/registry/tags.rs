@@ -1,11 +1,11 @@
 //! Patterns of tags, and the tags that cosign uses.
 
 use crate::Digest;
+use crate::oci::is_signature_tag;
 
 /// Returns whether one of some patterns matches the tag of an image. Commas stand between them, and `*` for any text.
 pub fn is_chosen(patterns: &str, tag: &str) -> bool {
-    let is_of_signature = tag.strip_prefix("sha256-").is_some_and(|rest| rest.len() >= 64);
-    !is_of_signature && patterns.split(',').any(|pattern| matches(pattern.trim(), tag))
+    !is_signature_tag(tag) && patterns.split(',').any(|pattern| matches(pattern.trim(), tag))
 }
 
 /// Returns the tags for an image's signatures, for its attestations, and for an index of its referrers.

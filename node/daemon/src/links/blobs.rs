@@ -11,7 +11,8 @@ use std::time::Duration;
 use driftless_content::registry::copying::{self, FOLLOW, Position};
 use driftless_content::transfer::{self, Client};
 use driftless_core::name::Scope;
-use driftless_sync::proto::{PeerKind, SessionId};
+use driftless_fleet::hubs::content_quota;
+use driftless_sync::proto::{PeerKind, PeerState, PeerStatus, SessionId};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Join};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -23,6 +24,10 @@ const SITES_SERVED_MAX: usize = 1_024;
 
 /// Pause after another hub has ended the copying of repositories. A hub of an older build always does.
 const FOLLOW_AGAIN: Duration = Duration::from_secs(60);
+
+/// Longest wait for the replica to catch up with another hub, before this hub copies that hub's content anyway.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Both directions of a stream.
 pub(crate) type Stream = Join<RecvStream, SendStream>;
@@ -62,6 +67,13 @@ impl BlobLinks {
     }
 }
 
+impl<'a> Listed<'a> {
+    fn new(links: &'a BlobLinks, session: SessionId, link: &Link) -> Self {
+        links.sources.send_modify(|sources| drop(sources.insert(session, link.clone())));
+        Self(links, session)
+    }
+}
+
 impl Link {
     /// Opens a stream to fetch over.
     pub(crate) async fn open(&self) -> Result<Stream, ConnectionError> {
@@ -80,13 +92,10 @@ pub(super) async fn carry(
         let links = runtime.blob_links();
         let is_between_hubs = link.peer.is_hub() && runtime.identity().is_hub();
         link.connection.set_max_concurrent_bi_streams((2 + u32::from(is_between_hubs)).into());
-        let _listed = (link.peer.is_hub() || !runtime.identity().is_hub()).then(|| {
-            links.sources.send_modify(|sources| drop(sources.insert(session, link.clone())));
-            Listed(links, session)
-        });
+        let _listed = (!runtime.identity().is_hub()).then(|| Listed::new(links, session, &link));
         // The boxes keep the task of an idle link small.
         if is_between_hubs {
-            Box::pin(between_hubs(runtime, &link)).await;
+            Box::pin(between_hubs(runtime, session, &link)).await;
         }
         while let Ok(stream) = link.connection.accept_bi().await {
             note_end(&link, Box::pin(serve(runtime, &link, lowest(stream))).await);
@@ -96,7 +105,7 @@ pub(super) async fn carry(
 }
 
 /// Serves blobs and repositories to another hub, and copies its repositories, until the connection ends.
-async fn between_hubs(runtime: &Runtime, link: &Link) {
+async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
     let (blobs, mut for_blobs) = mpsc::channel(1);
     let (changes, mut for_changes) = mpsc::channel(1);
     let accept = async {
@@ -132,11 +141,40 @@ async fn between_hubs(runtime: &Runtime, link: &Link) {
             };
         }
     };
+    let copy = async {
+        learn_quotas(runtime, session).await;
+        let _listed = Listed::new(runtime.blob_links(), session, link);
+        follow(runtime, link).await;
+    };
     tokio::select! {
         () = accept => {}
         () = serve_blobs => {}
         () = serve_changes => {}
-        () = follow(runtime, link) => {}
+        () = copy => {}
+    }
+}
+
+/// Waits until the replica has caught up over a session, and updates the quotas from it.
+///
+/// A new or returning hub may not know all namespaces yet, and would let the first one that it copies take their shares.
+async fn learn_quotas(runtime: &Runtime, session: SessionId) {
+    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+    loop {
+        let is_late = tokio::time::Instant::now() >= deadline;
+        let learned = runtime.owner.read_async(move |node| {
+            let is_in_sync =
+                |peer: &PeerStatus| peer.session == Some(session) && peer.state == PeerState::InSync;
+            // The task that follows the catalog logs invalid quotas.
+            (is_late || node.engine.peers().iter().any(is_in_sync))
+                .then(|| content_quota::read(&node.replica, |_, _| {}))
+        });
+        match learned.await {
+            Ok(None) => tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await,
+            Ok(Some(Ok(quotas))) => return runtime.content().blobs.set_quotas(quotas),
+            Ok(Some(Err(error))) => return tracing::warn!(%error, "the hub cannot read the content quotas"),
+            // The owner reports why it stops.
+            Err(_) => return,
+        }
     }
 }
 

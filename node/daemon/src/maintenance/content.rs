@@ -34,6 +34,8 @@ const SCRUB_STEP: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Wanted {
     pub(crate) wishes: Wishes,
+    /// The releases that may start to count as running: see [`Planner::plan_admitting`].
+    pub(crate) admitted: Vec<Arc<Release>>,
     /// The needs that have to wait for a window, each with the reason.
     pub(crate) delays: BTreeMap<Need, String>,
 }
@@ -45,6 +47,9 @@ pub(crate) async fn keep(
     mut wanted: watch::Receiver<Option<Arc<Wanted>>>,
     scrub_within: Duration,
 ) {
+    if runtime.identity().is_hub() {
+        planner.expect_whole_catalog();
+    }
     let content = runtime.content();
     let mut blobs_changed = content.blobs.changes();
     let mut sources = runtime.blob_links().sources.subscribe();
@@ -61,7 +66,7 @@ pub(crate) async fn keep(
             let (blobs, now) = (Arc::clone(&content.blobs), Arc::clone(&now));
             (planner, planned) = on_disk(move || {
                 scrub_some(&blobs, scrub);
-                let planned = planner.plan(&now.wishes, now_ms());
+                let planned = planner.plan_admitting(&now.wishes, &now.admitted, now_ms());
                 (planner, planned)
             })
             .await;

@@ -165,7 +165,10 @@ impl App {
             let spec = &release["spec"];
             spec["app"] == name && spec["version"] == run["version"] && spec["digest"] == run["digest"]
         };
-        let release = background.inputs.releases().find(is_run).and_then(|release| Release::read(release));
+        // The edge verifies only releases with content, so one without must not stand in for such a release.
+        let release =
+            background.inputs.releases().filter(is_run).min_by_key(|found| !Release::has_content(found));
+        let release = release.and_then(|release| Release::read(release));
         let artifacts = release.into_iter().flat_map(|release| release.artifacts);
         let sources = artifacts.filter(|artifact| artifact.subject.is_none()).filter_map(|artifact| {
             let digest = artifact.descriptor.digest.to_string();

@@ -1,10 +1,11 @@
-//! `catalog` brings the content of releases into the fleet, lists and pins it, and reads it from a node.
+//! `catalog` brings the content of releases into the fleet, lists and pins it, limits it, and reads it from a node.
 
 mod archive;
 mod gather;
 pub(super) mod images;
 mod login;
 mod push;
+mod quota;
 pub(super) mod registry;
 mod workloads;
 
@@ -34,7 +35,8 @@ Examples:
   driftless catalog push till.yaml --app till --version 1.0
   driftless catalog list
   driftless catalog list till.1.0
-  driftless catalog pin till.1.0 --reason 'for the way back'")]
+  driftless catalog pin till.1.0 --reason 'for the way back'
+  driftless catalog quota 20GB -n shop")]
 pub enum Catalog {
     Push(push::Push),
     /// Read a blob from the node that you ask, also while it is cut off
@@ -69,6 +71,7 @@ pub enum Catalog {
         #[command(flatten)]
         intent: Intent,
     },
+    Quota(quota::Quota),
 }
 
 impl Catalog {
@@ -79,6 +82,7 @@ impl Catalog {
             Self::List { release, output } => list(session, release, output).await,
             Self::Pin { release, intent } => pin(session, &release, true, &intent).await,
             Self::Unpin { release, intent } => pin(session, &release, false, &intent).await,
+            Self::Quota(quota) => quota.run(session).await,
         }
     }
 }

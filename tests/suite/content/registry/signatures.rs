@@ -83,6 +83,54 @@ fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() 
 }
 
 #[test]
+fn a_version_that_is_pushed_again_needs_signatures_again() {
+    let mut fleet = Fleet::new();
+    let Some(builder) = Builder::of(&fleet) else { return };
+    fleet.edge(HUB, SITE);
+    let viewer = token(&fleet, "viewer@default");
+    let [signed, unsigned] = [1, 2].map(|version| builder.push(version));
+    builder.sign(1, "ours", TAG);
+    let notes = fleet.file("notes.txt", "the first artifact, which gives the release its spec.digest");
+    let push = |fleet: &Fleet, sources: &str| {
+        let line =
+            format!("--data-dir {} catalog push {sources} --app till --version 1", fleet.path(HUB).display());
+        builder.machine.run(&crate::rig::driftless().display().to_string(), &line).ok();
+    };
+    let image = |version: u64| format!("{}:{version}", builder.image);
+    push(&fleet, &format!("{notes} {}", image(1)));
+    builder.set(&fleet, json!({"signedBy": {"release": builder.read("ours.pub")}})).ok();
+    profile(&fleet, json!([{"app": "till", "channel": "stable"}]), &[]).ok();
+    until("the site runs the release", || listed(&fleet, SITE, "till.1", "need") == "Runs");
+    let config = |fleet: &Fleet| std::fs::read_to_string(fleet.rendered(SITE).join("config.json")).unwrap();
+    let first = config(&fleet);
+    let serves = |fleet: &Fleet, layout: &Layout| {
+        let path = format!("/v2/default/till/blobs/{}", layout.layers[0]);
+        ask(fleet, SITE, &viewer, "GET", &path, "").0 == 200
+    };
+
+    // The first replacement has the same spec.digest, and the second one another.
+    for sources in [format!("{notes} {}", image(2)), image(2)] {
+        run(&fleet, HUB, "delete release/till.1").ok();
+        until("the site has dropped the release", || run(&fleet, SITE, "get release/till.1").code == 1);
+        push(&fleet, &sources);
+        for is_restarted in [false, true] {
+            if is_restarted {
+                fleet.node(SITE).kill();
+                fleet.node(SITE).restart();
+            }
+            until("the site refuses the replacement", || {
+                run(&fleet, SITE, "catalog list").stdout.contains("till:2 is unsigned")
+            });
+            assert!(config(&fleet) == first && serves(&fleet, &signed) && !serves(&fleet, &unsigned));
+        }
+    }
+    builder.sign(2, "ours", TAG);
+    run(&fleet, HUB, "delete release/till.1").ok();
+    push(&fleet, &image(2));
+    until("the site runs the signed replacement", || config(&fleet) != first && serves(&fleet, &unsigned));
+}
+
+#[test]
 fn a_hub_makes_a_release_of_each_chosen_tag_once_it_is_signed() {
     let mut fleet = Fleet::new();
     let Some(builder) = Builder::of(&fleet) else { return };

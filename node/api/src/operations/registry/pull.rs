@@ -10,7 +10,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use driftless_content::blobs::BlobError;
-use driftless_content::oci::{DEFAULT_REGISTRY, INDEX};
+use driftless_content::oci::{DEFAULT_REGISTRY, INDEX, MANIFEST_BYTES_MAX};
 use driftless_content::registry::{AnyDigest, Key, Link, Name, Outline, Released, Repository, folder_of};
 use driftless_content::{BlobId, Content};
 use serde_json::json;
@@ -23,6 +23,8 @@ use crate::{Api, Caller};
 
 /// Bytes that the node reads from a blob at a time. Each client takes about twice as much memory.
 const READ_BYTES: u64 = 64 << 10;
+/// Most bytes of the entries on a page of referrers. Clients read a page as a manifest, with that limit.
+const REFERRERS_PAGE_BYTES: u64 = MANIFEST_BYTES_MAX - 1_024;
 
 /// The repositories that a name stands for, the one that decides first.
 struct Found<'a> {
@@ -45,7 +47,7 @@ pub(super) async fn answer(
         Target::Key(key @ Key::Blob(_)) => found.blob(route, key, method, headers).await,
         Target::Key(key) => found.manifest(route, key).await,
         Target::Tags => found.tags(route),
-        Target::Referrers(subject) => found.referrers(subject, route.parameter("artifactType")).await,
+        Target::Referrers(subject) => found.referrers(route, subject).await,
         Target::Uploads | Target::Upload(_) => Err(Error::method()),
     }
 }
@@ -123,18 +125,26 @@ impl Found<'_> {
 
     async fn manifest(&self, route: &Route, key: &Key) -> Result<Response, Error> {
         let (link, id) = self.link(route, key)?;
-        let bytes = self.read_manifest(id).await.map_err(|error| not_read(route, key, error))?;
+        let (api, blobs, now_ms) = (self.api.clone(), Arc::clone(&self.content.blobs), self.api.now_ms());
+        let read = self.content.read(move || {
+            let bytes = blobs.read_manifest(&id, now_ms)?;
+            let size = bytes.len() as u64;
+            // A slow client would keep a large manifest in memory.
+            let body = if size > READ_BYTES {
+                stream(api, blobs.read(&id, now_ms)?.0, 0..size)
+            } else {
+                bytes.into()
+            };
+            Ok::<_, BlobError>((body, size))
+        });
+        let (body, size) = read.await.map_err(|error| not_read(route, key, error))?;
         let headers = [
+            (header::CONTENT_LENGTH, size.to_string()),
             (header::CONTENT_TYPE, link.media_type.unwrap_or_default()),
             (header::ETAG, format!("\"{}\"", link.digest)),
             (CONTENT_DIGEST, link.digest.into()),
         ];
-        Ok((headers, bytes).into_response())
-    }
-
-    async fn read_manifest(&self, id: BlobId) -> Result<Vec<u8>, BlobError> {
-        let (blobs, now_ms) = (Arc::clone(&self.content.blobs), self.api.now_ms());
-        self.content.read(move || blobs.read_manifest(&id, now_ms)).await
+        Ok((headers, body).into_response())
     }
 
     /// Sends a blob, or a part of it. Clients check the digest, so the node hashes a blob only once in a run.
@@ -203,33 +213,59 @@ impl Found<'_> {
         Ok((AppendHeaders(next), Json(json!({"name": route.name, "tags": tags}))).into_response())
     }
 
-    async fn referrers(&self, subject: &AnyDigest, artifact_type: Option<&str>) -> Result<Response, Error> {
+    /// Lists the manifests that refer to a subject, in pages of about the size of the largest manifest.
+    async fn referrers(&self, route: &Route, subject: &AnyDigest) -> Result<Response, Error> {
+        let artifact_type = route.parameter("artifactType");
         let mut links: Vec<Link> =
             self.repositories.iter().flat_map(|found| found.referrers(subject)).collect();
+        links.retain(|link| route.parameter("last").is_none_or(|last| link.digest.as_str() > last));
         links.sort_by(|a, b| a.digest.cmp(&b.digest));
         links.dedup_by(|a, b| a.digest == b.digest);
-        let mut manifests = vec![];
+        let (mut entries, mut page_bytes) = (vec![], 0);
+        let (mut last, mut next) = (None, None);
         for link in links {
-            let Some(id) = BlobId::new(&self.namespace, link.stored) else { continue };
-            let bytes = match self.read_manifest(id).await {
-                // The hub is still fetching it.
-                Err(BlobError::Missing) => continue,
-                bytes => bytes?,
-            };
-            let is_wanted = |outline: &Outline| {
-                artifact_type.is_none_or(|wanted| outline.artifact_type() == Some(wanted))
-            };
-            manifests.extend(
-                Outline::parse(&bytes)
-                    .ok()
-                    .filter(is_wanted)
-                    .map(|outline| outline.as_referrer(&link, bytes.len())),
-            );
+            let digest = link.digest.clone();
+            let Some(entry) = self.referrer(link, artifact_type).await? else { continue };
+            page_bytes += entry.len() as u64 + 1;
+            if let Some(last) = last.as_ref().filter(|_| page_bytes > REFERRERS_PAGE_BYTES) {
+                next = Some((header::LINK, next_referrers(route, subject, last)));
+                break;
+            }
+            entries.push(entry);
+            last = Some(digest);
         }
         let filtered = AppendHeaders(artifact_type.map(|_| ("oci-filters-applied", "artifactType")));
-        let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests});
-        Ok(([(header::CONTENT_TYPE, INDEX)], filtered, index.to_string()).into_response())
+        let index =
+            format!(r#"{{"schemaVersion":2,"mediaType":"{INDEX}","manifests":[{}]}}"#, entries.join(","));
+        Ok(([(header::CONTENT_TYPE, INDEX)], filtered, AppendHeaders(next), index).into_response())
     }
+
+    /// Returns a manifest's entry in a list of referrers as JSON, unless it has another type or has not arrived yet.
+    async fn referrer(&self, link: Link, artifact_type: Option<&str>) -> Result<Option<String>, BlobError> {
+        let Some(id) = BlobId::new(&self.namespace, link.stored) else { return Ok(None) };
+        let (blobs, now_ms) = (Arc::clone(&self.content.blobs), self.api.now_ms());
+        let wanted = artifact_type.map(str::to_owned);
+        let read = self.content.read(move || {
+            let bytes = match blobs.read_manifest(&id, now_ms) {
+                Err(BlobError::Missing) => return Ok(None),
+                bytes => bytes?,
+            };
+            let is_wanted =
+                |outline: &Outline| wanted.is_none() || outline.artifact_type() == wanted.as_deref();
+            let outline = Outline::parse(&bytes).ok().filter(is_wanted);
+            Ok(outline.map(|outline| outline.as_referrer(&link, bytes.len()).to_string()))
+        });
+        read.await
+    }
+}
+
+/// Returns the `Link` header for the page of referrers after the digest `last`.
+fn next_referrers(route: &Route, subject: &AnyDigest, last: &AnyDigest) -> String {
+    let kept = ["artifactType", "ns", "pushed"].into_iter().filter_map(|name| {
+        let encoded: String = route.parameter(name)?.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        Some(format!("&{name}={encoded}"))
+    });
+    format!("</v2/{}/referrers/{subject}?last={last}{}>; rel=\"next\"", route.name, kept.collect::<String>())
 }
 
 fn stream(api: Api, file: File, range: Range<u64>) -> Body {

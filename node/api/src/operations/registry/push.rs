@@ -7,12 +7,13 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
-use driftless_content::blobs::Upload;
+use driftless_content::blobs::{BlobError, Upload};
 use driftless_content::oci::{MANIFEST_BYTES_MAX, MANIFESTS};
 use driftless_content::registry::{AnyDigest, Key, Link, Name, Outline};
 use driftless_content::{BlobId, Content, Digest, on_disk};
 use driftless_core::name::is_label;
 use futures_util::StreamExt as _;
+use hyper::body::Body as _;
 use tokio::time::timeout;
 
 use super::error::Error;
@@ -54,6 +55,7 @@ pub(super) async fn answer(
         ));
     };
     pushing(api, caller, namespace)?;
+    let _running = api.0.registry.uploads.run(namespace)?;
     let name = Name { namespace: namespace.to_owned(), path: path.to_owned() };
     let push = Push { api, content: planned(api).await?, caller, route, name };
     let (head, body) = request.into_parts();
@@ -79,7 +81,7 @@ impl Push<'_> {
         let id = self.api.0.registry.uploads.admit(&self.name.namespace, self.api.now_ms())?;
         let upload = self.new_upload().await?;
         match whole {
-            Some(digest) => self.finish(self.receive(upload, body).await?, digest).await,
+            Some(digest) => self.finish(self.receive(upload, body, u64::MAX).await?, digest).await,
             None => Ok(self.wait(&id, upload, StatusCode::ACCEPTED)),
         }
     }
@@ -122,7 +124,7 @@ impl Push<'_> {
                 return Ok(self.wait(id, upload, StatusCode::RANGE_NOT_SATISFIABLE));
             }
         }
-        let upload = self.receive(upload, body).await?;
+        let upload = self.receive(upload, body, u64::MAX).await?;
         match digest {
             Some(digest) => self.finish(upload, digest).await,
             None => Ok(self.wait(id, upload, StatusCode::ACCEPTED)),
@@ -134,9 +136,19 @@ impl Push<'_> {
         Ok(on_disk(move || blobs.upload(&namespace)).await?)
     }
 
-    /// Appends a body to an upload. A body that breaks off ends the upload.
-    async fn receive(&self, mut upload: Upload, body: Body) -> Result<Upload, Error> {
+    /// Appends a body to an upload of at most `bytes_max`. A body that breaks off or is too large ends the upload.
+    async fn receive(&self, mut upload: Upload, body: Body, bytes_max: u64) -> Result<Upload, Error> {
         let broken = |why: String| Error::invalid("BLOB_UPLOAD_INVALID", why);
+        let check_size = |upload: &Upload, more: u64| {
+            let why = || format!("it has more than {bytes_max} bytes");
+            let fits = upload.written().saturating_add(more) <= bytes_max;
+            if fits { Ok(()) } else { Err(Error::new(StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID", why())) }
+        };
+        if let Some(length) = body.size_hint().exact().filter(|length| *length > 0) {
+            check_size(&upload, length)?;
+            let now_ms = self.api.now_ms();
+            upload = on_disk(move || upload.check_room(length, now_ms).map(|()| upload)).await?;
+        }
         let mut parts = body.into_data_stream();
         let mut bytes = vec![];
         loop {
@@ -144,6 +156,7 @@ impl Push<'_> {
             let part = part.map_err(|_| broken(format!("no bytes came for {} s", IDLE_TIMEOUT.as_secs())))?;
             let part = part.transpose().map_err(|error| broken(format!("the push broke off: {error}")))?;
             bytes.extend_from_slice(part.as_deref().unwrap_or_default());
+            check_size(&upload, bytes.len() as u64)?;
             if bytes.len() >= WRITE_BYTES || (part.is_none() && !bytes.is_empty()) {
                 let now_ms = self.api.now_ms();
                 (upload, bytes) =
@@ -197,7 +210,11 @@ impl Push<'_> {
             ));
         }
         let tags = names.iter().map(|tag| route::tag(tag)).collect::<Result<Vec<Key>, _>>()?;
-        let bytes = whole(body).await?;
+        // The manifest goes to disk first, so that slow clients hold no memory.
+        let upload = self.receive(self.new_upload().await?, body, MANIFEST_BYTES_MAX).await?;
+        let _turn = self.api.0.registry.uploads.parse().await;
+        let read = on_disk(move || upload.read().map(|bytes| (upload, bytes)));
+        let (upload, bytes) = read.await.map_err(BlobError::from)?;
         let outline = Outline::parse(&bytes).map_err(invalid)?;
         let given =
             headers.get(header::CONTENT_TYPE).and_then(|given| given.to_str().ok()?.split(';').next());
@@ -208,7 +225,6 @@ impl Push<'_> {
         self.adopt(&outline).await?;
         let children = self.children(&outline).await?;
         let digest = if let Key::Manifest(digest) = key { digest.clone() } else { Digest::of(&bytes).into() };
-        let upload = self.receive(self.new_upload().await?, bytes.into()).await?;
         let subject = outline.subject.as_ref().map(|subject| subject.digest.clone());
         let media_type = Some(media_type.to_owned());
         let link = Link {
@@ -309,21 +325,5 @@ impl Push<'_> {
     fn created(&self, what: &str, digest: AnyDigest) -> impl IntoResponse + use<> {
         let location = format!("/v2/{}/{what}/{digest}", self.route.name);
         (StatusCode::CREATED, [(header::LOCATION, location), (CONTENT_DIGEST, digest.into())])
-    }
-}
-
-/// Reads the body of a manifest.
-async fn whole(body: Body) -> Result<Vec<u8>, Error> {
-    match timeout(IDLE_TIMEOUT, axum::body::to_bytes(body, MANIFEST_BYTES_MAX as usize)).await {
-        Ok(Ok(bytes)) => Ok(bytes.into()),
-        Ok(Err(error)) => {
-            let why = format!("a manifest has {MANIFEST_BYTES_MAX} bytes at most: {error}");
-            Err(Error::new(StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID", why))
-        }
-        Err(_) => Err(Error::new(
-            StatusCode::REQUEST_TIMEOUT,
-            "MANIFEST_INVALID",
-            "the manifest did not come in time",
-        )),
     }
 }

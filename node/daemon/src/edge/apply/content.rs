@@ -1,9 +1,13 @@
 //! The applier's part in content: it says what the site needs, waits for a release, and reports how far that is.
+//!
+//! A version can be deleted and pushed again, so content is identified by its digests. A release counts as running only
+//! after it has passed the checks of its app, also if the site already runs other content under that version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use driftless_content::Digest;
 use driftless_content::oci::Platforms;
 use driftless_content::plan::{Holding, Need, Obstacle, Trust, Wishes};
 use driftless_content::release::{Release, Version};
@@ -15,6 +19,7 @@ use driftless_fleet::desired::Background;
 use driftless_fleet::held::Held;
 use driftless_fleet::site_reports::PREFETCHING;
 use driftless_fleet::window::{FETCH_WINDOW, WINDOW, Windows};
+use driftless_format::time::parse_rfc3339;
 use driftless_identity::principal::Place;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -35,6 +40,10 @@ const FIRST_PLAN: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Needs {
     releases: Vec<Arc<Release>>,
+    /// The `spec.digest` of each of these releases by name. A configuration names a release by it.
+    digests: BTreeMap<String, Digest>,
+    /// End of the site's hold, if it has one.
+    held_until_ms: Option<u64>,
     /// The apps after the next waves of rollouts.
     next: Value,
     platforms: Platforms,
@@ -60,9 +69,12 @@ impl Needs {
         background: &Background,
         deciding: &[&Value],
     ) -> Result<Self, StoreError> {
-        let with_content = background.inputs.releases().filter(|resource| Release::has_content(resource));
-        let releases: Vec<_> =
-            with_content.filter_map(|resource| Release::read(resource)).map(Arc::new).collect();
+        let (mut releases, mut digests) = (vec![], BTreeMap::new());
+        for resource in background.inputs.releases().filter(|resource| Release::has_content(resource)) {
+            let Some(release) = Release::read(resource) else { continue };
+            digests.extend(digest_in(&resource["spec"]).map(|digest| (release.name.clone(), digest)));
+            releases.push(Arc::new(release));
+        }
         let keys: BTreeMap<_, _> =
             background.inputs.signing_keys().map(|(app, keys)| (app.to_owned(), Arc::new(keys))).collect();
         let waiting_apps =
@@ -78,8 +90,12 @@ impl Needs {
             let os = spec["os"].as_str().unwrap_or("linux");
             platforms.extend(spec["arch"].as_str().map(|architecture| format!("{os}/{architecture}")));
         }
+        let hold = deciding.first().map(|site| &site["spec"]["hold"]).filter(|hold| hold.is_object());
         Ok(Self {
             releases,
+            digests,
+            held_until_ms: hold
+                .map(|hold| hold["until"].as_str().and_then(parse_rfc3339).unwrap_or(u64::MAX)),
             next: background.next.as_ref().map(|next| next.apps.clone()).unwrap_or_default(),
             platforms,
             waiting_apps,
@@ -97,6 +113,50 @@ impl Needs {
     /// Returns whether the clock decides what the node may fetch.
     pub(super) fn has_windows(&self) -> bool {
         self.fetch_windows.is_some() || self.windows.is_some()
+    }
+
+    /// Returns whether a hold or a closed maintenance window forbids changes.
+    fn is_frozen(&self, now_ms: u64) -> bool {
+        let is_open =
+            |windows: &Result<Windows, String>| windows.as_ref().is_ok_and(|all| all.is_open(now_ms));
+        self.held_until_ms.is_some_and(|until_ms| now_ms < until_ms)
+            || !self.windows.as_ref().is_none_or(is_open)
+    }
+
+    /// Returns whether a release is complete, and signed if its app asks for that.
+    fn is_verified(&self, holding: &Holding) -> bool {
+        // The last plan may be older than the keys.
+        let is_trusted = self.keys.get(&holding.release.version.app).is_none_or(|keys| {
+            holding.need == Need::Runs || holding.trust == Trust::SignedBy(Arc::clone(keys))
+        });
+        holding.is_complete() && is_trusted
+    }
+
+    /// Returns why a configuration has to wait for one release of an app that waits for its content.
+    fn delay(&self, release: &Release, holdings: &[Holding]) -> Option<Refusal> {
+        let Version { app, version, .. } = &release.version;
+        let what = format!("the content of {app} {version}");
+        let is_artifact = |digest: &Digest| {
+            release
+                .artifacts
+                .iter()
+                .any(|found| found.descriptor.digest == *digest && found.subject.is_none())
+        };
+        if self.keys.contains_key(app) && !self.digests.get(&release.name).is_some_and(is_artifact) {
+            let why = "spec.digest is none of its artifacts, so no signature covers it";
+            return Some(Refusal("InvalidContent", format!("{what}: {why}")));
+        }
+        let holding =
+            holdings.iter().find(|holding| holding.need <= Need::Next && holding.release.is_same_as(release));
+        let Some(holding) = holding else { return Some(Refusal(PREFETCHING, format!("0 % of {what}"))) };
+        let share = format!("{} % of {what}", stepped(holding.percent()));
+        Some(match &holding.obstacle {
+            _ if self.is_verified(holding) => return None,
+            None | Some(Obstacle::Unneeded) => Refusal(PREFETCHING, share),
+            Some(Obstacle::Waits(why)) => Refusal(PREFETCHING, format!("{share}: {why}")),
+            Some(Obstacle::NoRoom(why)) => Refusal("NoRoomForContent", format!("{share}: {why}")),
+            Some(Obstacle::Invalid(why)) => Refusal("InvalidContent", format!("{what}: {why}")),
+        })
     }
 }
 
@@ -131,7 +191,11 @@ impl Keeper {
             Ok(windows) => Some((need, format!("the transfer waits for the window {}", windows.text()))),
             Err(why) => Some((need, why.clone())),
         });
-        let now = Some(Arc::new(Wanted { wishes, delays: delays.collect() }));
+        let mut admitted = needs.releases.clone();
+        admitted.retain(|release| {
+            wishes.runs.contains(&release.version) && self.admits(needs, active, release, now_ms)
+        });
+        let now = Some(Arc::new(Wanted { wishes, admitted, delays: delays.collect() }));
         let is_first = self.wanted.borrow().is_none();
         self.wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
         if is_first && needs.has_content() {
@@ -140,35 +204,57 @@ impl Keeper {
         }
     }
 
-    /// Returns why a configuration has to wait: an app asks for the content or the signatures of a new release.
+    /// Returns whether a release of a version that the site runs may count as the running content.
+    fn admits(&self, needs: &Needs, active: Option<&Config>, release: &Release, now_ms: u64) -> bool {
+        let Version { app, version, .. } = &release.version;
+        let digest = needs.digests.get(&release.name).copied();
+        let entry =
+            active.map(|active| &active.value()["apps"][app]).filter(|entry| entry["version"] == **version);
+        if entry.is_some_and(|entry| digest_in(entry) != digest) {
+            return false;
+        }
+        // An admission holds, because the planner may not have seen it yet when keys or a hold arrive.
+        let last = self.wanted.borrow().clone();
+        if last.is_some_and(|last| last.admitted.iter().any(|admitted| admitted.is_same_as(release))) {
+            return true;
+        }
+        let (is_waiting, is_frozen) = (needs.waiting_apps.contains(app), needs.is_frozen(now_ms));
+        let Some(holdings) = self.holdings.borrow().clone() else { return !is_waiting && !is_frozen };
+        // Other artifacts under the same `spec.digest` change no configuration, so nothing else holds them back.
+        let is_replaced = |holding: &Holding| {
+            let runs = &holding.release;
+            (holding.need == Need::Runs && runs.version == release.version && !runs.is_same_as(release))
+                && (entry.is_none()
+                    || runs.artifacts.iter().any(|found| Some(found.descriptor.digest) == digest))
+        };
+        let is_ready = |holding: &Holding| holding.release.is_same_as(release) && needs.is_verified(holding);
+        !(is_frozen && holdings.iter().any(is_replaced)) && (!is_waiting || holdings.iter().any(is_ready))
+    }
+
+    /// Returns why a configuration or a cluster's goal has to wait: an app asks for the content or the signatures of a
+    /// release that is new to it.
     pub(super) fn delay(&self, needs: &Needs, active: Option<&Config>, desired: &Config) -> Option<Refusal> {
         let holdings = self.holdings.borrow().clone().unwrap_or_default();
         needs.waiting_apps.iter().find_map(|app| {
-            let version = desired.value()["apps"][app]["version"].as_str()?;
-            if active.is_some_and(|active| active.value()["apps"][app]["version"] == version) {
+            let entry = &desired.value()["apps"][app];
+            let version = entry["version"].as_str()?;
+            // A configuration has the digest of its release, and a goal has the digests of its sources.
+            let is_unchanged = |active: &Config| {
+                ["version", "digest", "sources"]
+                    .iter()
+                    .all(|field| active.value()["apps"][app][field] == entry[field])
+            };
+            if active.is_some_and(is_unchanged) {
                 return None;
             }
-            let is_it = |release: &Release| release.version.app == *app && release.version.version == version;
-            let holding =
-                holdings.iter().find(|holding| holding.need <= Need::Next && is_it(&holding.release));
-            let what = format!("the content of {app} {version}");
-            let Some(holding) = holding else {
-                let is_pushed = needs.releases.iter().any(|release| is_it(release));
-                let why = if is_pushed { "" } else { ": no hub holds it" };
-                return Some(Refusal(PREFETCHING, format!("0 % of {what}{why}")));
-            };
-            let share = format!("{} % of {what}", stepped(holding.percent()));
-            // The last plan may be older than the keys.
-            let is_trusted = needs.keys.get(app).is_none_or(|keys| {
-                holding.need == Need::Runs || holding.trust == Trust::SignedBy(Arc::clone(keys))
-            });
-            Some(match &holding.obstacle {
-                _ if holding.is_complete() && is_trusted => return None,
-                None | Some(Obstacle::Unneeded) => Refusal(PREFETCHING, share),
-                Some(Obstacle::Waits(why)) => Refusal(PREFETCHING, format!("{share}: {why}")),
-                Some(Obstacle::NoRoom(why)) => Refusal("NoRoomForContent", format!("{share}: {why}")),
-                Some(Obstacle::Invalid(why)) => Refusal("InvalidContent", format!("{what}: {why}")),
-            })
+            let is_it =
+                |release: &&Arc<Release>| release.version.app == *app && release.version.version == version;
+            let mut releases = needs.releases.iter().filter(is_it).peekable();
+            if releases.peek().is_none() {
+                let why = format!("0 % of the content of {app} {version}: no hub holds it");
+                return Some(Refusal(PREFETCHING, why));
+            }
+            releases.find_map(|release| needs.delay(release, &holdings))
         })
     }
 
@@ -181,7 +267,10 @@ impl Keeper {
         let fails =
             |found: &&&Holding| matches!(found.obstacle, Some(Obstacle::NoRoom(_) | Obstacle::Invalid(_)));
         let worst = incomplete.iter().find(fails).or(incomplete.first()).or(needed.first())?;
-        let names = complete.iter().take(RELEASES_REPORTED_MAX).map(|holding| &holding.release.name);
+        // A replaced release and its successor have one name, which is complete only if both are.
+        let names = complete.iter().map(|holding| &holding.release.name);
+        let names = names.filter(|name| incomplete.iter().all(|other| other.release.name != **name));
+        let names = names.take(RELEASES_REPORTED_MAX);
         let sizes = needed
             .iter()
             .flat_map(|holding| &holding.blobs)
@@ -213,6 +302,11 @@ fn versions(place: &Place, apps: &Value) -> BTreeSet<Version> {
         })
     };
     apps.as_object().into_iter().flatten().filter_map(version).collect()
+}
+
+/// Returns the field `digest` of a release's spec, or of an app in a configuration.
+fn digest_in(object: &Value) -> Option<Digest> {
+    object["digest"].as_str()?.parse().ok()
 }
 
 fn stepped(percent: u64) -> u64 {

@@ -1,4 +1,4 @@
-//! What a hub wants to hold: all content, and for certain what a site may run.
+//! What a hub wants to hold: all content, and for certain what a site may run. It also keeps the quotas current.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use driftless_api::{Api, StatusError};
 use driftless_content::BlobId;
-use driftless_content::blobs::Blobs;
+use driftless_content::blobs::{Blobs, Quotas};
 use driftless_content::plan::Wishes;
 use driftless_content::release::{Release, Version};
 use driftless_core::name::{Document, Kind};
@@ -14,6 +14,7 @@ use driftless_core::replica::LabelSelector;
 use driftless_core::store::StoreError;
 use driftless_fleet::follower::Follower;
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::content_quota;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -30,6 +31,7 @@ struct Catalog {
     follower: Follower,
     /// The namespaces that have blobs or releases with content.
     namespaces: BTreeSet<String>,
+    quotas: Quotas,
 }
 
 /// Follows the replica until the node stops.
@@ -44,7 +46,8 @@ pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Opt
         let has_blobs_changed = blobs_changed.borrow_and_update().has_changed();
         match catalog.look(&api, blobs, has_blobs_changed).await {
             Ok(Some(wishes)) => {
-                let now = Some(Arc::new(Wanted { wishes, ..Wanted::default() }));
+                let admitted = wishes.releases.clone();
+                let now = Some(Arc::new(Wanted { wishes, admitted, ..Wanted::default() }));
                 wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
             }
             Ok(None) => {}
@@ -75,6 +78,7 @@ impl Catalog {
         let read = api.read(move |held| next.take_changes(held).map(|matters| (next, matters)));
         let matters;
         (*self, matters) = read.await?.map_err(StatusError::internal)?;
+        blobs.set_quotas(self.quotas.clone());
         if !matters && !has_blobs_changed {
             return Ok(None);
         }
@@ -101,14 +105,25 @@ impl Catalog {
         Ok(Some(wishes))
     }
 
-    /// Notes further namespaces with content. Returns whether a change may matter.
+    /// Notes the quotas, and further namespaces with content. Returns whether a change may matter to the wishes.
     fn take_changes(&mut self, held: &Held) -> Result<bool, StoreError> {
         let Some(changed) = self.follower.look(held).documents else {
+            self.quotas = read_quotas(held)?;
             self.find_content(held, held.names(Kind::Release, None, &LabelSelector::new()))?;
             return Ok(true);
         };
+        let mut changed: BTreeSet<&Document> = changed.collect();
+        // Only a write outside the known tenants, or a deletion, can change the quotas or the set of namespaces.
+        let affects_quotas = |document: &&Document| {
+            let namespace = document.namespace();
+            let is_tenant = namespace != content_quota::NAMESPACE && self.quotas.contains_key(namespace);
+            !document.kind().is_fleet_wide() && (!is_tenant || held.version(document).is_none())
+        };
+        if changed.iter().any(affects_quotas) {
+            self.quotas = read_quotas(held)?;
+        }
         let decides = |kind| matches!(kind, Kind::Release | Kind::App | Kind::Profile | Kind::Override);
-        let changed: BTreeSet<&Document> = changed.filter(|document| decides(document.kind())).collect();
+        changed.retain(|document| decides(document.kind()));
         let releases = changed.iter().filter(|document| document.kind() == Kind::Release);
         self.find_content(held, releases.map(|document| (*document).clone()).collect())?;
         Ok(changed.iter().any(|document| self.namespaces.contains(document.namespace())))
@@ -123,4 +138,10 @@ impl Catalog {
             Ok(())
         })
     }
+}
+
+fn read_quotas(held: &Held) -> Result<Quotas, StoreError> {
+    content_quota::read(held, |namespace, why| {
+        tracing::warn!(namespace, why, "a content quota is invalid, so the default applies");
+    })
 }
