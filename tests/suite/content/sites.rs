@@ -67,6 +67,55 @@ fn a_site_waits_for_content_shows_how_far_it_is_and_goes_on_after_a_kill() {
 }
 
 #[test]
+fn a_replaced_version_waits_for_its_content_a_hold_and_a_rollout() {
+    let mut fleet = Fleet::new();
+    fleet.edge_told(HUB, SITE, &["--content-limit", "50kB"]);
+    let first = push(&fleet, 1, 10_000);
+    follow_till(&fleet);
+    until("the site runs the release", || listed(&fleet, SITE, "till.1", "need") == "Runs");
+    let push_files = |version: u64, lengths: &[usize]| {
+        let files = lengths.iter().map(|length| {
+            let file = fleet.path(&format!("{length}.bin"));
+            std::fs::write(&file, noise(1, *length)).unwrap();
+            file.display().to_string()
+        });
+        let files = files.collect::<Vec<_>>().join(" ");
+        run(&fleet, HUB, &format!("catalog push {files} --app till --version {version}"))
+    };
+    let replace = |version: u64, lengths: &[usize]| {
+        run(&fleet, HUB, &format!("delete release/till.{version}")).ok();
+        push_files(version, lengths)
+    };
+    let holds_as = |expected: &[(&str, u64)]| {
+        until(&format!("the site holds {expected:?}"), || {
+            let list = fleet.json(SITE, &["catalog", "list"]);
+            let found = list["items"].as_array().unwrap().iter().filter(|found| found["state"] == "Complete");
+            found
+                .map(|found| json!([found["need"], found["bytes"]]))
+                .eq(expected.iter().map(|one| json!(one)))
+        });
+    };
+    replace(1, &[60_000]).ok();
+    fleet.shows(HUB, "site/store-01", ".status.content.state", "NoRoom");
+    let config = std::fs::read_to_string(fleet.rendered(SITE).join("config.json")).unwrap();
+    assert!(config.contains(&first.to_string()) && fetched(&fleet, SITE, first) == Some(first), "{config}");
+
+    // A further artifact leaves spec.digest, and so the configuration, as it is.
+    run(&fleet, HUB, r#"patch site/store-01 -p {"spec":{"hold":{"reason":"stocktaking"}}}"#).ok();
+    fleet.shows(SITE, "site/store-01", ".spec.hold.reason", "stocktaking");
+    replace(1, &[10_000, 500]).ok();
+    holds_as(&[("Runs", 10_000), ("Desired", 10_500)]);
+    run(&fleet, HUB, r#"patch site/store-01 -p {"spec":{"hold":null}}"#).ok();
+    holds_as(&[("Runs", 10_500), ("Before", 10_000)]);
+
+    push_files(2, &[700]).ok();
+    run(&fleet, HUB, "rollout start app/till --to 2 --waves 100% --soak 1h").ok();
+    until("the rollout has begun", || version_at(&fleet, SITE) == Some(2));
+    replace(2, &[800]).refused(1, &["began with other content for till 2"]);
+    push_files(2, &[700]).ok();
+}
+
+#[test]
 fn a_rollout_needs_two_copies_and_its_next_wave_fetches_ahead() {
     let mut fleet = Fleet::of_two_regions();
     let sites = ["store-01", "store-02", "store-03"];

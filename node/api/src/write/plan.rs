@@ -202,14 +202,22 @@ impl Plan {
         WriteOutcome { view, created: self.before.is_none(), deleted, warnings: vec![] }
     }
 
-    /// Refuses changes of a release's immutable fields, and a new release that gives a known tag to another image.
+    /// Refuses changes of a release's immutable fields, and a new release that gives a known tag to another image or
+    /// replaces the target of a running rollout.
     fn check_release(&self, held: &Held) -> Result<(), StatusError> {
         let (Kind::Release, Some(after)) = (self.document.kind(), self.resource()) else { return Ok(()) };
         let causes = match &self.before {
             Some(before) => changed_for_ever(&before.resource, after),
             None => {
-                let new = Release::read(&with_identity(&self.document, after.clone()));
-                let why = new.map_or(Ok(None), |new| moved_tag(held, &new)).map_err(StatusError::internal)?;
+                let Some(new) = Release::read(&with_identity(&self.document, after.clone())) else {
+                    return Ok(());
+                };
+                let why = match moved_tag(held, &new).map_err(StatusError::internal)? {
+                    None => {
+                        Rollout::replaced_target(held, &self.document, &new).map_err(StatusError::internal)?
+                    }
+                    moved => moved,
+                };
                 why.map(|message| Cause { field: "spec.artifacts".to_owned(), message }).into_iter().collect()
             }
         };

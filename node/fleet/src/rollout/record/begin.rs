@@ -1,7 +1,8 @@
 //! The start of a rollout: what it moves from and to, or why it cannot begin.
 
-use driftless_core::name::Kind;
-use driftless_core::replica::{LabelSelector, Replica, View};
+use driftless_content::release::Release;
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::{LabelSelector, Replica, View, before};
 use driftless_core::resolve::moves::{Move, State};
 use driftless_core::resolve::{revision, short};
 use driftless_core::store::StoreError;
@@ -66,6 +67,43 @@ impl Rollout {
         let id = blake3::hash(format!("{} {from} {to}", self.view.resource["metadata"]["uid"]).as_bytes());
         let moved = Move { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
         Ok(Ok(Plan { moved, specs }))
+    }
+
+    /// Returns why a new release is refused: an unfinished rollout began with other content for its version.
+    ///
+    /// A rollout names a version. Its later waves would get content that the earlier waves never tested.
+    pub fn replaced_target(
+        replica: &Replica,
+        document: &Document,
+        new: &Release,
+    ) -> Result<Option<String>, StoreError> {
+        let target = (new.version.app.clone(), new.version.version.clone());
+        for view in replica.list(Kind::Rollout, Some(document.namespace()), &LabelSelector::new())? {
+            let rollout = Self::of(replica, view)?;
+            if !rollout.phase().is_over()
+                && rollout.brings(replica, &target)?
+                && !restores(replica, document, new)?
+            {
+                let (name, (app, version)) = (rollout.view.document.name(), target);
+                return Ok(Some(format!(
+                    "rollout {name} began with other content for {app} {version}; use another version, or undo the rollout"
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the rollout has begun, and moves sites to this version of an app.
+    fn brings(&self, replica: &Replica, target: &(String, String)) -> Result<bool, StoreError> {
+        let Some((subject, moved)) = self.subject.as_ref().zip(self.moved()) else { return Ok(false) };
+        if subject.document.kind() == Kind::App {
+            return Ok(subject.document.name() == target.0 && moved.to == target.1);
+        }
+        let names = |revision: &str| -> Result<bool, StoreError> {
+            let spec = spec_at(replica, subject, revision)?.unwrap_or_default();
+            Ok(versions_in(replica, subject.document.namespace(), &spec)?.contains(target))
+        };
+        Ok(names(&moved.to)? && !names(&moved.from)?)
     }
 
     /// Returns a move of this rollout that admits no site, with the ends that the status names.
@@ -169,4 +207,26 @@ impl Rollout {
 
 fn refused<T>(reason: &'static str, message: impl Into<String>) -> Planned<T> {
     Ok(Err(Wait::new(reason, message)))
+}
+
+/// Returns whether a new release has the content that its version last had, or is the first release of that version.
+fn restores(replica: &Replica, document: &Document, new: &Release) -> Result<bool, StoreError> {
+    let mut earlier = replica.names_ever(Kind::Release, Some(document.namespace()));
+    earlier.retain(|other| other.owner() == document.owner());
+    let mut of_version = vec![];
+    for document in &earlier {
+        of_version.extend(last_state(replica, document)?.filter(|release| release.version == new.version));
+    }
+    Ok(of_version.is_empty() || of_version.iter().any(|release| release.is_same_as(new)))
+}
+
+/// Returns a release as it is, or as it was before its deletion.
+fn last_state(replica: &Replica, document: &Document) -> Result<Option<Release>, StoreError> {
+    if let Some(view) = replica.get(document)? {
+        return Ok(Release::read(&view.resource));
+    }
+    let history = replica.history(document)?;
+    // A checkpoint may have replaced the history. Nothing is known of the content then.
+    let mut past = history.iter().rev().filter_map(|entry| before(&history, &entry.event.id()).ok()?);
+    Ok(past.find_map(|past| Release::read(&past.view(document)?.resource)))
 }
