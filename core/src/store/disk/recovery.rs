@@ -10,6 +10,7 @@
 //! | unreadable segments before the end | the same; on a nearly full disk, only these segments are copied |
 //!
 //! An unreadable segment is no reason to refuse. A power loss leaves one if sled was just overwriting a free segment.
+//! If the engine then fails to open, a full backup is written back, so the refused store is unchanged as well.
 
 use std::fs::{self, File};
 use std::io;
@@ -40,36 +41,79 @@ pub(super) fn open_current(directory: &Directory, options: &DiskOptions) -> Resu
     if let Some(loss) = findings.loss.filter(|_| !options.accept_loss) {
         return Err(damaged(&dir, &loss));
     }
-    let is_intact = !is_lossy && findings.unreadable.is_empty();
-    if !is_intact {
-        let backup = back_up(directory, is_lossy, &findings.unreadable)?;
-        tracing::warn!(
-            backup = %backup.display(),
-            unreadable_segments = findings.unreadable.len(),
-            "parts of the store are unreadable, after a power loss or through damage; a backup keeps them as they were found"
-        );
-    }
-    let generation = match Generation::open(&dir, engine, options) {
-        // An interrupted compaction may hold the disk space that the engine needs.
-        Err(StoreError::Io { source, .. }) if is_intact && source.kind() == io::ErrorKind::StorageFull => {
-            directory.remove_unfinished()?;
-            Generation::open(&dir, engine, options)?
+    let generation = if is_lossy || !findings.unreadable.is_empty() {
+        open_damaged(directory, options, &back_up(directory, is_lossy, &findings.unreadable)?)?
+    } else {
+        match Generation::open(&dir, engine, options) {
+            // An interrupted compaction may hold the disk space that the engine needs.
+            Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
+                directory.remove_unfinished()?;
+                Generation::open(&dir, engine, options)?
+            }
+            opened => opened?,
         }
-        opened => opened?,
     };
     directory.remove_others()?;
     Ok(generation)
 }
 
-/// Copies the current generation, unless a backup of the same damage exists. Returns the backup's path.
-fn back_up(directory: &Directory, is_lossy: bool, unreadable: &[Range<u64>]) -> Result<PathBuf, StoreError> {
+/// The backup of a damaged generation.
+struct Backup {
+    path: PathBuf,
+    /// Whether it equals the generation: it is complete, and not from an earlier start.
+    is_exact: bool,
+}
+
+fn open_damaged(
+    directory: &Directory,
+    options: &DiskOptions,
+    backup: &Backup,
+) -> Result<Generation, StoreError> {
+    match Generation::open(&directory.files(), directory.engine(), options) {
+        Ok(generation) => {
+            tracing::warn!(
+                backup = %backup.path.display(),
+                "parts of the store were unreadable, after a power loss or through damage; the backup keeps them"
+            );
+            Ok(generation)
+        }
+        Err(error) if backup.is_exact => {
+            restore(directory, &backup.path).map_err(io_error("writing back the backup", &backup.path))?;
+            Err(error)
+        }
+        Err(StoreError::Damaged { key, reason }) => {
+            let reason = format!("{reason}; {} keeps the unreadable parts", backup.path.display());
+            Err(StoreError::Damaged { key, reason })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Undoes what the engine did to the current generation, and then removes the backup.
+fn restore(directory: &Directory, backup: &Path) -> io::Result<()> {
+    let (dir, saved) = (directory.files(), generation_in(directory, backup)?);
+    for entry in fs::read_dir(&dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file()
+            && entry.file_name() != LOCK_FILE
+            && !saved.join(entry.file_name()).exists()
+        {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    copy_generation(&saved, &dir, None)?;
+    fs::remove_dir_all(backup)
+}
+
+/// Copies the current generation, unless a backup of the same damage exists.
+fn back_up(directory: &Directory, is_lossy: bool, unreadable: &[Range<u64>]) -> Result<Backup, StoreError> {
     let root = &directory.path;
     let failed = |source| io_error("backing up the damaged store", root)(source);
     let log = directory.files().join(directory.engine().file());
     let backup =
         root.join(format!("{BACKUP_PREFIX}{}", damage_id(&log, is_lossy, unreadable).map_err(failed)?));
     if backup.exists() {
-        return Ok(backup);
+        return Ok(Backup { path: backup, is_exact: false });
     }
     let unfinished = root.join(BACKUP_UNFINISHED);
     if unfinished.exists() {
@@ -88,7 +132,7 @@ fn back_up(directory: &Directory, is_lossy: bool, unreadable: &[Range<u64>]) -> 
     }
     fs::rename(&unfinished, &backup).map_err(failed)?;
     sync_dir(root)?;
-    Ok(backup)
+    Ok(Backup { path: backup, is_exact: only.is_none() })
 }
 
 /// Identifies damage by its bytes, so that a node in a restart loop makes one backup and not one for each start.
@@ -111,10 +155,9 @@ fn count_backups(root: &Path) -> io::Result<usize> {
 
 /// Copies the format record and the current generation. With `only`, the engine's file gets just these ranges.
 fn copy_store(directory: &Directory, to: &Path, only: Option<&[Range<u64>]>) -> io::Result<()> {
-    let from = directory.files();
-    let generation = to.join(from.strip_prefix(&directory.path).map_err(io::Error::other)?);
+    let (from, generation) = (directory.files(), generation_in(directory, to)?);
     let log = directory.engine().file();
-    copy_files(&from, &generation, &[LOCK_FILE, if only.is_some() { log } else { "" }])?;
+    copy_generation(&from, &generation, only.map(|_| log))?;
     if let Some(ranges) = only {
         let sparse = File::create(generation.join(log))?;
         for range in ranges {
@@ -122,28 +165,36 @@ fn copy_store(directory: &Directory, to: &Path, only: Option<&[Range<u64>]>) -> 
         }
         sparse.sync_all()?;
     }
-    if from.join("blobs").is_dir() {
-        copy_files(&from.join("blobs"), &generation.join("blobs"), &[])?;
-    }
     copy_file(&directory.path.join(FORMAT_FILE), &to.join(FORMAT_FILE))?;
     [generation.as_path(), to].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())
 }
 
-/// Copies the regular files of a directory.
-fn copy_files(from: &Path, to: &Path, without: &[&str]) -> io::Result<()> {
+/// Returns the place of the current generation in a backup.
+fn generation_in(directory: &Directory, backup: &Path) -> io::Result<PathBuf> {
+    Ok(backup.join(directory.files().strip_prefix(&directory.path).map_err(io::Error::other)?))
+}
+
+/// Copies the files of a generation and its `blobs/`. In format 1, the lock and other directories lie among them.
+fn copy_generation(from: &Path, to: &Path, without: Option<&str>) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        if entry.file_type()?.is_file() && !without.iter().any(|name| entry.file_name() == *name) {
-            copy_file(&entry.path(), &to.join(entry.file_name()))?;
+        let name = entry.file_name();
+        if name == "blobs" {
+            copy_generation(&entry.path(), &to.join(name), None)?;
+        } else if entry.file_type()?.is_file() && name != LOCK_FILE && name.to_str() != without {
+            copy_file(&entry.path(), &to.join(name))?;
         }
     }
     File::open(to)?.sync_all()
 }
 
+/// Copies a file. An existing target is overwritten in place, so it keeps its owner and needs no further disk space.
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    fs::copy(from, to)?;
-    File::open(to)?.sync_all()
+    let mut target = File::options().write(true).create(true).truncate(false).open(to)?;
+    let bytes = io::copy(&mut File::open(from)?, &mut target)?;
+    target.set_len(bytes)?;
+    target.sync_all()
 }
 
 /// Reads a range of a file, as far as the file reaches.

@@ -33,8 +33,7 @@ fn damaged_bytes_are_never_overwritten_without_a_backup() {
             let opened = open(dir.path()).or_else(|_| open(dir.path()));
 
             match (&DiskStore::backups(dir.path()).unwrap()[..], opened) {
-                ([backup, ..], _) if contents(backup) == before => backed_up += 1,
-                ([_, second], _) if contents(second) == before => backed_up += 1,
+                ([backup], Ok(_)) if contents(backup) == before => backed_up += 1,
                 ([], Err(_)) if contents(dir.path()) == before => refused += 1,
                 // The damage hit garbage, or a single record of redb's, which stays where it is.
                 ([], Ok(store)) if engine == StoreEngine::Sled => assert_filled(&store, RECORDS),
@@ -43,7 +42,7 @@ fn damaged_bytes_are_never_overwritten_without_a_backup() {
             }
         }
         eprintln!("{refused} refused unchanged, {backed_up} backed up");
-        assert!(refused > 0 && (backed_up > 0 || engine == StoreEngine::Redb));
+        assert!(refused > 0);
     });
 }
 

@@ -23,7 +23,7 @@ use crate::cli::output::{Output, print, render_objects};
 ///
 /// The command reads the whole store. It checks checksums, signatures, chains, the order of logs, vectors, and every
 /// document against its events. It repairs nothing, because the node does that itself when it runs. It only converts
-/// a store of an older format first, as a start of the node does.
+/// a store of an older format first, and backs up one with unreadable segments, as a start of the node does.
 ///
 /// For a running node, use `verify --read`, which compares its store with those of other nodes.
 #[derive(Debug, Args)]
