@@ -6,6 +6,7 @@ mod demo;
 mod examples;
 mod guards;
 mod kubectl;
+mod oversized_input;
 mod policy;
 mod provenance;
 mod reach;

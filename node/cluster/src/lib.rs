@@ -14,6 +14,7 @@
 mod applier;
 mod apply_set;
 mod fields;
+pub mod helm;
 pub mod kubernetes;
 mod lease;
 mod live;

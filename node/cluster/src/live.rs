@@ -21,6 +21,8 @@ use crate::kubernetes::{Answer, Kubernetes, Lost, Refusal, Verb};
 const EVENTS_MAX: usize = 256;
 /// Objects in one page of a list.
 const PAGE: usize = 100;
+/// Maximum number of pages of one list.
+const PAGES_MAX: usize = 10_000;
 /// The server ends each watch after this time. A watch that stays silent for longer has lost its connection.
 const WATCH_FOR: Duration = Duration::from_secs(600);
 /// Shortest time between two lists or two watches of the same objects.
@@ -205,7 +207,7 @@ impl Live {
 async fn list(kubernetes: &dyn Kubernetes, watched: &Watched) -> Answer<(Objects, String)> {
     let mut objects = Objects::new();
     let mut from = String::new();
-    loop {
+    for _ in 0..PAGES_MAX {
         let path = watched.path(&format!("limit={PAGE}&continue={}", escaped(&from)));
         let mut page = match kubernetes.send(Verb::Get, &path, &Value::Null).await? {
             Ok(page) if page.is_object() => page,
@@ -221,6 +223,7 @@ async fn list(kubernetes: &dyn Kubernetes, watched: &Watched) -> Answer<(Objects
             return Ok(Ok((objects, text(&page["metadata"]["resourceVersion"]).to_owned())));
         }
     }
+    Err(Lost::new(format!("the list {} exceeds the limit of {PAGES_MAX} pages", watched.path(""))))
 }
 
 /// Passes events on, until the server can no longer continue from the last one.

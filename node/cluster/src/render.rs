@@ -1,9 +1,8 @@
 //! Turns the release of an app into objects: reads its manifests, and lets `helm template` render its chart.
 
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,16 +10,15 @@ use driftless_content::oci::{Manifest, Platforms};
 use driftless_content::release::CHART;
 use driftless_fleet::desired::goal::{App, Source};
 use driftless_fleet::site_reports::PREFETCHING;
-use driftless_format::yaml::parse_as_kubectl;
+use driftless_format::yaml::{INPUT_BYTES_MAX, parse_as_kubectl};
+use driftless_format::{archive, limit};
 use serde_json::{Value, json};
-use tokio::process::Command;
 
 use crate::Content;
 use crate::fields::{self, Field, items, text};
 use crate::kubernetes::discovery::Discovery;
 use crate::problem::Problem;
 
-const HELM_TIMEOUT: Duration = Duration::from_secs(120);
 /// Metadata that a server sets. An exported manifest has it, and an apply must not.
 const OF_SERVER: [&str; 6] =
     ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "selfLink"];
@@ -93,6 +91,12 @@ impl Renderer<'_> {
     async fn chart(&self, name: &str, app: &App, chart: &[u8]) -> Result<Vec<Made>, Problem> {
         let failed =
             |error: std::io::Error| Problem::failed("RenderFailed", format!("helm gets no files: {error}"));
+        // A chart may have come through the registry or an import, which do not look into it.
+        let checked = match chart.len() {
+            ..=INPUT_BYTES_MAX => archive::check_chart(&mut &chart[..]),
+            _ => Err(limit::too_large(INPUT_BYTES_MAX as u64)),
+        };
+        checked.map_err(|error| Problem::failed("RenderFailed", format!("the chart is refused: {error}")))?;
         let dir = tempfile::tempdir().map_err(failed)?;
         std::fs::write(dir.path().join("chart.tgz"), chart).map_err(failed)?;
         std::fs::write(dir.path().join("values.json"), app.values.to_string()).map_err(failed)?;
@@ -120,19 +124,13 @@ impl Renderer<'_> {
         ]);
         helm.args(self.discovery.api_versions.iter().map(|served| format!("--api-versions={served}")));
         helm.args(["--", name, "./chart.tgz"]).current_dir(dir).env("KUBECONFIG", dir.join("none"));
-        let output =
-            tokio::time::timeout(HELM_TIMEOUT, helm.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-        let why = match output {
-            Ok(Ok(output)) if output.status.success() => {
-                return objects("the chart's output", &output.stdout);
-            }
-            Ok(Ok(output)) => {
-                String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ")
-            }
-            Ok(Err(error)) => format!("{} does not start: {error}", self.helm.display()),
-            Err(_) => format!("helm takes more than {} s", HELM_TIMEOUT.as_secs()),
+        let failed = |error: crate::helm::HelmError| {
+            Problem::failed(
+                "RenderFailed",
+                error.to_string().split_whitespace().collect::<Vec<_>>().join(" "),
+            )
         };
-        Err(Problem::failed("RenderFailed", why))
+        objects("the chart's output", &crate::helm::run(helm).await.map_err(failed)?)
     }
 }
 

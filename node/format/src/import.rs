@@ -5,7 +5,7 @@
 //! keep their names. So a daily import changes only the changed resources.
 //!
 //! A bad entry is reported and counted, and the rest is imported. An input stands in memory as text, and its
-//! resources are handed over one by one. `.zst` files are decompressed while reading, up to a limit.
+//! resources are handed over one by one. `.zst` files are decompressed, up to a limit.
 
 mod detect;
 mod helm;
@@ -14,24 +14,26 @@ mod labels;
 mod machines;
 mod mapping;
 mod sites;
+mod source;
 mod table;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::schema::names::check_dns_label;
 use serde_json::{Map, Value, json};
 
+use crate::limit;
 use crate::text::NotText;
 use crate::yaml::{Place, YamlError};
 
 pub use detect::detect;
 pub use helm::version::{Version, VersionError, name_suffix, release_suffix};
 pub use mapping::{DEFAULT_MAPPING, Mapping};
+pub use source::open;
 
 /// Maximum size of an input after decompression, in bytes.
 pub const IMPORT_BYTES_MAX: u64 = 256 << 20;
@@ -204,7 +206,7 @@ pub enum ImportError {
         source: io::Error,
     },
     /// The input is too large.
-    #[error("{path} has more than {IMPORT_BYTES_MAX} bytes, unpacked; split it")]
+    #[error("{path} has more than {IMPORT_BYTES_MAX} bytes (the limit of 256 MiB), unpacked; split it")]
     TooLarge {
         /// The file as the user named it.
         path: String,
@@ -261,7 +263,8 @@ pub fn import(
     options: &Options,
     take: &mut dyn FnMut(Value),
 ) -> Result<Report, ImportError> {
-    let (text, guess) = decode(name, read_all(name, reader)?)?;
+    let bytes = limit::read(reader, IMPORT_BYTES_MAX).map_err(|source| unreadable(name, source))?;
+    let (text, guess) = decode(name, bytes)?;
     Ok(Input { name: name.to_owned(), text, guess, format }
         .convert(options, &Extras::default(), take)?
         .report)
@@ -285,7 +288,7 @@ impl Input {
         options: &Options,
         extras: &Extras,
     ) -> Result<Self, ImportError> {
-        let (text, guess) = decode(path, read_all(path, open(path)?)?)?;
+        let (text, guess) = decode(path, source::read(path)?)?;
         let format = format.map_or_else(|| detect::of_text(path, &text, options, &extras.mapping), Ok)?;
         Ok(Self { name: path.to_owned(), text, guess, format })
     }
@@ -309,6 +312,9 @@ impl Input {
         let mut import =
             Import { name: &name, options, extras, report, notes, columns, is_partial: false, take };
         import.check_options()?;
+        if matches!(format, Format::MachineCsv | Format::SiteCsv) {
+            table::check_length(&name, &text)?;
+        }
         match format {
             Format::HelmIndex => helm::import(&mut import, text)?,
             Format::KubernetesNodes => machines::import_nodes(&mut import, text)?,
@@ -320,29 +326,6 @@ impl Input {
         Ok(Summary { report, notes, columns, is_partial })
     }
 }
-
-/// Opens a file, or standard input for `-`, and decompresses zstd.
-pub fn open(path: &str) -> Result<Box<dyn BufRead>, ImportError> {
-    let raw: Box<dyn Read> = match path {
-        "-" => Box::new(io::stdin()),
-        path => Box::new(File::open(path).map_err(|source| unreadable(path, source))?),
-    };
-    let mut raw = BufReader::new(raw);
-    let packed = raw.fill_buf().map_err(|source| unreadable(path, source))?.starts_with(&ZSTD_MAGIC);
-    if !packed {
-        return Ok(Box::new(raw));
-    }
-    let unpack = || {
-        let mut decoder = zstd::Decoder::with_buffer(raw)?;
-        decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-        Ok(BufReader::new(decoder))
-    };
-    Ok(Box::new(unpack().map_err(|source| unreadable(path, source))?))
-}
-
-const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// Maximum window of zstd, 128 MiB. Files compressed with `--long=27` need it.
-const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 /// An import in progress.
 struct Import<'a> {
@@ -452,17 +435,6 @@ fn tidy(text: &mut String) {
     }
 }
 
-fn read_all(name: &str, reader: impl Read) -> Result<Vec<u8>, ImportError> {
-    // A buffer that grows holds much of a large file twice.
-    let size = std::fs::metadata(name).map_or(0, |file| file.len().min(IMPORT_BYTES_MAX));
-    let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
-    reader.take(IMPORT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|source| unreadable(name, source))?;
-    if bytes.len() as u64 > IMPORT_BYTES_MAX {
-        return Err(ImportError::TooLarge { path: name.to_owned() });
-    }
-    Ok(bytes)
-}
-
 /// Joins the first items with commas, and counts the others.
 fn some_of<T: AsRef<str>>(items: impl IntoIterator<Item = T>, shown_max: usize) -> String {
     let mut items = items.into_iter();
@@ -474,7 +446,10 @@ fn some_of<T: AsRef<str>>(items: impl IntoIterator<Item = T>, shown_max: usize) 
 }
 
 fn unreadable(path: &str, source: io::Error) -> ImportError {
-    ImportError::Unreadable { path: path.to_owned(), source }
+    match source.kind() {
+        io::ErrorKind::FileTooLarge => ImportError::TooLarge { path: path.to_owned() },
+        _ => ImportError::Unreadable { path: path.to_owned(), source },
+    }
 }
 
 fn formats() -> String {

@@ -9,6 +9,8 @@ use std::io;
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
+use crate::limit::{self, FILE_BYTES_MAX};
+
 /// Number of bytes at the start of a file that show UTF-16 without a mark.
 const SAMPLE_BYTES: usize = 512;
 /// Number of bytes from which the detector of encodings judges.
@@ -54,10 +56,9 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     })
 }
 
-/// Reads a text as [`decode`] does, for callers that report errors of input and output.
-pub fn read(mut reader: impl io::Read) -> io::Result<String> {
-    let mut bytes = vec![];
-    reader.read_to_end(&mut bytes)?;
+/// Reads a text of up to [`FILE_BYTES_MAX`] as [`decode`] does, for callers that report errors of input and output.
+pub fn read(reader: impl io::Read) -> io::Result<String> {
+    let bytes = limit::read(reader, FILE_BYTES_MAX)?;
     decode(&bytes).map(Cow::into_owned).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 

@@ -33,6 +33,8 @@ pub const INPUT_BYTES_MAX: usize = 32 << 20;
 pub const DEPTH_MAX: usize = 64;
 /// Maximum number of nodes that one input may write out.
 pub const NODES_MAX: usize = 4_000_000;
+/// Maximum number of documents in one input, together with the entries of a long list that is read one by one.
+pub const ENTRIES_MAX: usize = 500_000;
 /// Maximum number of nodes that all aliases of one input may add.
 pub const ALIAS_NODES_MAX: usize = 100_000;
 /// Maximum number of bytes of text that all aliases of one input may add.

@@ -245,7 +245,8 @@ fn read(path: &Path) -> Result<Vec<u8>, KubeconfigError> {
     if bytes > KUBECONFIG_BYTES_MAX {
         return Err(KubeconfigError::TooLarge { path: path.to_owned(), bytes });
     }
-    fs::read(path).map_err(file_error)
+    // A pipe or a device reports a length of 0.
+    driftless_format::limit::read_file(path, KUBECONFIG_BYTES_MAX).map_err(file_error)
 }
 
 #[cfg(test)]

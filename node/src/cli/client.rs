@@ -22,15 +22,17 @@ mod route;
 mod transfer;
 pub(super) mod web;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use driftless_format::limit;
 use driftless_identity::{
     AccessToken, ClientConfig, ClientPem, NodeKind, TlsError, https_client_config, is_edge,
 };
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::{Bytes, Incoming};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::client::conn::http1::SendRequest;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT};
 use hyper::{HeaderMap, Method, Response, StatusCode};
@@ -56,6 +58,10 @@ const COME_BACKS_MAX: usize = 10;
 const COME_BACK_AFTER_MAX: Duration = Duration::from_secs(5);
 /// Largest answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
+/// Longest wait for the start of a streamed answer. A node may first verify a large blob.
+const STREAM_START_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum number of warnings that a client remembers, so as not to repeat them.
+const WARNINGS_MAX: usize = 1_024;
 /// The `Accept` header that prefers a table, and takes plain objects where the node has no table.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
@@ -206,6 +212,8 @@ pub struct Client {
     /// Whether the client sends the token to hubs only. A tampered edge could use it at a hub.
     is_for_hubs: bool,
     idle: Mutex<Vec<Sender>>,
+    /// The warnings about reads that were printed. Each page of a list and each poll repeats them.
+    warned: Mutex<BTreeSet<String>>,
 }
 
 impl Client {
@@ -230,7 +238,15 @@ impl Client {
             value.set_sensitive(true);
             Some(value)
         });
-        Ok(Self { endpoint, route, tls: Arc::new(tls), token, is_for_hubs, idle: Mutex::new(Vec::new()) })
+        Ok(Self {
+            endpoint,
+            route,
+            tls: Arc::new(tls),
+            token,
+            is_for_hubs,
+            idle: Mutex::default(),
+            warned: Mutex::default(),
+        })
     }
 
     /// Returns the full URL for an address.
@@ -264,13 +280,22 @@ impl Client {
         ask: Ask<'_>,
         is_told: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<Answer, ClientError> {
+        let is_read = ask.method.is_safe();
         let (status, headers, bytes) = self.bytes(ask).await?;
-        answer::warnings(&headers, &mut |warning| {
-            if is_told(warning) {
+        self.print_warnings(&headers, is_read, is_told);
+        Answer::read(self.server(), status, headers, &bytes)
+    }
+
+    fn print_warnings(&self, headers: &HeaderMap, is_read: bool, is_told: &dyn Fn(&str) -> bool) {
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.len() >= WARNINGS_MAX {
+            warned.clear();
+        }
+        answer::warnings(headers, &mut |warning| {
+            if is_told(warning) && (!is_read || warned.insert(warning.to_owned())) {
                 super::output::note::note(&format!("Warning: {warning}"));
             }
         });
-        Answer::read(self.server(), status, headers, &bytes)
     }
 
     /// Sends a request and returns the answer's text.
@@ -300,8 +325,7 @@ impl Client {
         let whole = async {
             let (response, sender) = self.exchange(ask).await?;
             let (parts, body) = response.into_parts();
-            let collected = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-            let bytes = collected.map_err(|error| self.broken(error, doubt))?.to_bytes();
+            let bytes = self.collect(body, doubt).await?;
             self.keep(sender);
             Ok((parts.status, parts.headers, bytes))
         };
@@ -311,14 +335,43 @@ impl Client {
 
     /// Requests a stream of JSON lines, such as a watch. The stream owns its connection.
     pub async fn lines(&self, ask: Ask<'_>) -> Result<Lines, ClientError> {
-        let (response, sender) = self.exchange(ask).await?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(Lines::new(self.server().to_owned(), response.into_body(), sender));
+        let (body, sender) = self.stream(ask).await?;
+        Ok(Lines::new(self.server().to_owned(), body, sender))
+    }
+
+    /// Sends a request, and returns the unread body of a successful answer with its connection.
+    async fn stream(&self, ask: Ask<'_>) -> Result<(Incoming, Sender), ClientError> {
+        let started = async {
+            let (response, sender) = self.exchange(ask).await?;
+            let (parts, body) = response.into_parts();
+            if !parts.status.is_success() {
+                let bytes = self.collect(body, "").await?;
+                return Err(ClientError::Refused(Box::new(Refusal::read(parts.status, &bytes))));
+            }
+            self.print_warnings(&parts.headers, true, &|_| true);
+            Ok((body, sender))
+        };
+        let seconds = STREAM_START_TIMEOUT.as_secs();
+        let late = ClientError::Late { server: self.server().to_owned(), seconds, doubt: "" };
+        tokio::time::timeout(STREAM_START_TIMEOUT, started).await.unwrap_or(Err(late))
+    }
+
+    /// Reads a whole body, up to [`ANSWER_BYTES_MAX`].
+    async fn collect(&self, body: Incoming, doubt: &'static str) -> Result<Bytes, ClientError> {
+        let too_large = || {
+            self.broken(
+                format!("the answer exceeds the limit of {}", limit::shown(ANSWER_BYTES_MAX as u64)),
+                doubt,
+            )
+        };
+        if body.size_hint().lower() > ANSWER_BYTES_MAX as u64 {
+            return Err(too_large());
         }
-        let collected = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let bytes = collected.map_err(|error| self.broken(error, ""))?.to_bytes();
-        Err(ClientError::Refused(Box::new(Refusal::read(status, &bytes))))
+        match Limited::new(body, ANSWER_BYTES_MAX).collect().await {
+            Ok(collected) => Ok(collected.to_bytes()),
+            Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
+            Err(error) => Err(self.broken(error, doubt)),
+        }
     }
 
     /// Sends a request on an idle connection, or on a new one.
@@ -389,6 +442,7 @@ impl Client {
             token: None,
             is_for_hubs: self.is_for_hubs,
             idle: Mutex::default(),
+            warned: Mutex::default(),
         }
     }
 

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use driftless_format::limit::shown;
 use futures_util::{StreamExt as _, stream};
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::{Request, Response};
 use kube::client::Body;
@@ -17,8 +18,10 @@ use crate::Pending;
 
 /// Longest wait for an answer. The server gives a webhook 30 seconds at most.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
-/// Largest answer, and largest event of a watch.
+/// Largest answer, in bytes: a page of 100 objects of the size that etcd allows.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// Largest event of a watch, in bytes. It holds one object, and an API server accepts none above 3 MiB.
+const EVENT_BYTES_MAX: usize = 32 << 20;
 const JSON: &str = "application/json";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
@@ -115,8 +118,11 @@ async fn in_time<T>(answer: impl Future<Output = Answer<T>>) -> Answer<T> {
 /// Reads a body. One that is no JSON, as that of `/readyz`, becomes a text.
 async fn read(response: Response<Body>) -> Result<Value, Lost> {
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    let bytes =
-        body.map_err(|error| Lost::new(format!("an answer broke off: {}", root(&*error))))?.to_bytes();
+    let body = body.map_err(|error| match error.is::<LengthLimitError>() {
+        true => Lost::new(format!("an answer exceeds the limit of {}", shown(ANSWER_BYTES_MAX as u64))),
+        false => Lost::new(format!("an answer broke off: {}", root(&*error))),
+    });
+    let bytes = body?.to_bytes();
     Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()))
 }
 
@@ -134,8 +140,11 @@ fn events(response: Response<Body>) -> Events {
             searched = bytes.len();
             let Some(frame) = body.frame().await else { return Ok(None) };
             bytes.extend(frame.map_err(|error| broke(root(&error)))?.into_data().unwrap_or_default());
-            if bytes.len() > ANSWER_BYTES_MAX {
-                return Err(broke("an event is too large".to_owned()));
+            if bytes.len() > EVENT_BYTES_MAX {
+                return Err(broke(format!(
+                    "an event exceeds the limit of {}",
+                    shown(EVENT_BYTES_MAX as u64)
+                )));
             }
         }
     };

@@ -154,3 +154,15 @@ stringData:
         seen[2].0
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_oversized_or_damaged_chart_fails_its_app_before_helm_gets_it() {
+    for (chart, message) in [(vec![0; 33 << 20], "limit of 32 MiB"), (vec![0x1f, 0x8b, 8, 0], "damaged")] {
+        let mut site = Site::new();
+        site.release_of("till", "1", &[], CHART, chart);
+        site.profile("till=1", json!({}), json!({}));
+        let process = site.start().await;
+        let app = process.reports.borrow().status.apps["till"].clone();
+        assert!(app.reason == "RenderFailed" && app.message.contains(message), "{app:?}");
+    }
+}

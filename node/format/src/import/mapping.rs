@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::table::has_column;
-use super::{ImportError, open, read_all};
+use super::{ImportError, source};
 use crate::yaml::{Dialect, Mode, parse_as};
 
 /// The default mapping as YAML, with comments that explain each part.
@@ -65,7 +65,7 @@ impl Mapping {
         let wrong =
             |why: String| ImportError::NotThat { path: path.to_owned(), what: "mapping of columns", why };
         let mut whole = defaults();
-        for document in parse_as(path, &read_all(path, open(path)?)?, Dialect::Of(Mode::Lenient))? {
+        for document in parse_as(path, &source::read(path)?, Dialect::Of(Mode::Lenient))? {
             merge_patch(&mut whole, &as_texts(document.value));
         }
         let mapping = Self::deserialize(whole).map_err(|error| wrong(error.to_string()))?;

@@ -8,13 +8,17 @@ use std::collections::BTreeMap;
 
 use unicode_normalization::UnicodeNormalization as _;
 
-use super::{Import, some_of};
+use super::{Import, ImportError, some_of};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Number of lines within which the header stands, and of rows that show the usual width.
 const HEAD_LINES: usize = 100;
 /// Most cells of a row, as in a spreadsheet.
 const COLUMNS_MAX: usize = 16_384;
+/// Maximum number of lines, twice the rows of a spreadsheet.
+const LINES_MAX: usize = 1 << 21;
+/// Maximum size of a cell, in bytes. A spreadsheet allows 32,767 characters.
+const CELL_BYTES_MAX: usize = 1 << 20;
 /// What databases, spreadsheets and people write for no value, in any letter case. `NA` is a region and a country.
 const EMPTY: [&str; 11] =
     ["null", "(null)", "\\n", "n/a", "n.a.", "#n/a", "#nv", "#ref!", "#value!", "#name?", "#div/0!"];
@@ -194,6 +198,15 @@ impl<'t> Table<'t> {
     }
 }
 
+/// Refuses a table with more than [`LINES_MAX`] lines, because each row costs memory however short it is.
+pub(super) fn check_length(path: &str, text: &str) -> Result<(), ImportError> {
+    if text.matches('\n').nth(LINES_MAX).is_some() {
+        let why = format!("it exceeds the limit of {LINES_MAX} lines; split it");
+        return Err(ImportError::NotThat { path: path.to_owned(), what: "table that can be imported", why });
+    }
+    Ok(())
+}
+
 /// Returns whether a header has a column with this name, in any spelling.
 pub(super) fn has_column(columns: &[String], name: &str) -> bool {
     let name = normal(name);
@@ -285,6 +298,9 @@ impl Records<'_> {
         let (bare, rest) = rest.split_at(rest.find([separator, '\n']).unwrap_or(rest.len()));
         if quoted.contains('\n') && !bare.trim().is_empty() {
             return Err(OPEN);
+        }
+        if quoted.len() + bare.len() > CELL_BYTES_MAX {
+            return Err("a cell exceeds the limit of 1 MiB");
         }
         self.rest = rest;
         Ok(match quoted {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::{INPUT_BYTES_MAX, ParsedDocument, YamlError, parse};
+use crate::limit;
 
 /// Maximum number of files that one directory argument may name.
 pub const INPUT_FILES_MAX: usize = 200_000;
@@ -161,15 +162,10 @@ fn is_manifest(path: &Path) -> bool {
 }
 
 fn read_bounded(path: &str, reader: &mut dyn Read) -> Result<Vec<u8>, InputError> {
-    let mut bytes = Vec::new();
-    reader
-        .take(INPUT_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|source| unreadable(path, source))?;
-    if bytes.len() > INPUT_BYTES_MAX {
-        return Err(InputError::TooLarge { path: path.to_owned() });
-    }
-    Ok(bytes)
+    limit::read(reader, INPUT_BYTES_MAX as u64).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => InputError::TooLarge { path: path.to_owned() },
+        _ => unreadable(path, source),
+    })
 }
 
 fn unreadable(path: &str, source: io::Error) -> InputError {

@@ -5,7 +5,10 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-use super::{DEPTH_MAX, Dialect, ParsedDocument, Place, Sink, YamlError, place_behind, place_of};
+use super::{
+    DEPTH_MAX, Dialect, ENTRIES_MAX, NODES_MAX, ParsedDocument, Place, Sink, YamlError, place_behind,
+    place_of,
+};
 
 /// Error that ended the reading, and the number of documents handed over before.
 pub(super) struct Failure {
@@ -43,6 +46,7 @@ pub(super) fn each_document(
     let mut rest = behind_comments(text);
     let mut before = place_of(file, b"");
     let mut placed = 0;
+    let mut shared = Shared { sink, dialect, keys: vec![], nodes: 0, entries: 0 };
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
@@ -52,7 +56,6 @@ pub(super) fn each_document(
         before = place_behind(before, &text.as_bytes()[placed..start]);
         placed = start;
         let mut reader = serde_json::Deserializer::from_str(rest);
-        let mut shared = Shared { sink, dialect, keys: vec![] };
         let value = Strict { depth: 0, shared: &mut shared }.deserialize(&mut reader).map_err(|error| {
             Failure { syntax: !error.is_data(), handed, error: Box::new(failure(before.clone(), &error)) }
         })?;
@@ -60,7 +63,8 @@ pub(super) fn each_document(
         rest = &rest[reader.into_iter::<IgnoredAny>().byte_offset()..];
         handed += 1;
         if !value.is_null() {
-            sink.document(ParsedDocument { value, file: file.to_owned(), line: before.line });
+            shared.entries += 1;
+            shared.sink.document(ParsedDocument { value, file: file.to_owned(), line: before.line });
         }
     }
 }
@@ -82,12 +86,16 @@ struct Strict<'a, 's> {
     shared: &'a mut Shared<'s>,
 }
 
-/// What all values of a document share.
+/// What all values of an input share.
 struct Shared<'s> {
     sink: &'s mut dyn Sink,
     dialect: Dialect,
     /// The keys above the value that is being read, down to the depth of parts.
     keys: Vec<String>,
+    /// Number of values that were read, without the parts that the sink has taken.
+    nodes: usize,
+    /// Number of documents and parts that the sink has taken.
+    entries: usize,
 }
 
 impl<'s> Strict<'_, 's> {
@@ -107,13 +115,17 @@ impl<'s> Strict<'_, 's> {
         Strict { depth: self.depth + 1, shared: self.shared }
     }
 
-    /// Offers the value that was entered last to the sink, if it is a part.
-    fn offer(&mut self, value: Value) -> Option<Value> {
-        let Shared { sink, keys, .. } = &mut *self.shared;
+    /// Offers the value that was entered last to the sink, if it is a part. `nodes_before` is the count before it.
+    fn offer(&mut self, value: Value, nodes_before: usize) -> Option<Value> {
+        let Shared { sink, keys, nodes, entries, .. } = &mut *self.shared;
         if self.depth + 1 != sink.depth() {
             return Some(value);
         }
-        sink.part(&keys.iter().map(String::as_str).collect::<Vec<_>>(), value)
+        let kept = sink.part(&keys.iter().map(String::as_str).collect::<Vec<_>>(), value);
+        if kept.is_none() {
+            (*nodes, *entries) = (nodes_before, *entries + 1);
+        }
+        kept
     }
 }
 
@@ -121,6 +133,14 @@ impl<'de> DeserializeSeed<'de> for Strict<'_, '_> {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
+        self.shared.nodes += 1;
+        if self.shared.nodes > NODES_MAX {
+            return Err(D::Error::custom(format_args!("more than {NODES_MAX} nodes; split the input")));
+        }
+        if self.shared.entries >= ENTRIES_MAX {
+            let message = format!("more than {ENTRIES_MAX} documents and list entries; split the input");
+            return Err(D::Error::custom(message));
+        }
         reader.deserialize_any(self)
     }
 }
@@ -163,8 +183,10 @@ impl<'de> Visitor<'de> for Strict<'_, '_> {
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Value, A::Error> {
         self.check_depth()?;
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(self.enter(""))? {
-            list.extend(self.offer(item));
+        loop {
+            let nodes = self.shared.nodes;
+            let Some(item) = items.next_element_seed(self.enter(""))? else { break };
+            list.extend(self.offer(item, nodes));
         }
         Ok(Value::Array(list))
     }
@@ -178,8 +200,11 @@ impl<'de> Visitor<'de> for Strict<'_, '_> {
                     "the key {key:?} stands twice in one object; remove one of them"
                 )));
             }
+            // As in YAML, a key counts as a node.
+            self.shared.nodes += 1;
+            let nodes = self.shared.nodes;
             let value = entries.next_value_seed(self.enter(&key))?;
-            map.extend(self.offer(value).map(|value| (key, value)));
+            map.extend(self.offer(value, nodes).map(|value| (key, value)));
         }
         Ok(Value::Object(map))
     }

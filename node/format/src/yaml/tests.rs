@@ -382,3 +382,14 @@ fn manifests_for_clusters_are_read_as_kubectl_reads_them() {
         );
     }
 }
+
+#[test]
+fn json_has_the_limit_on_nodes_and_a_list_that_is_read_one_by_one_has_one_on_entries() {
+    let list = |elements: usize| format!("[{}0]", "0,".repeat(elements - 1));
+    let error = parse("x.json", list(NODES_MAX).as_bytes()).unwrap_err().to_string();
+    assert!(error.contains("more than 4000000 nodes"), "{error}");
+    for (file, text) in [("x.json", list(ENTRIES_MAX + 1)), ("x.yaml", "- 0\n".repeat(ENTRIES_MAX + 1))] {
+        let error = read(file, &text, Dialect::Of(Mode::Lenient), &mut Discard(1)).unwrap_err().to_string();
+        assert!(error.contains("more than 500000 documents and list entries"), "{error}");
+    }
+}

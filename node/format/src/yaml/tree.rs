@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use super::ruby;
 use super::scalar::{self, Plain};
 use super::{
-    ALIAS_BYTES_MAX, ALIAS_NODES_MAX, DEPTH_MAX, Dialect, Mode, NODES_MAX, ParsedDocument, Place, Sink,
-    YamlError,
+    ALIAS_BYTES_MAX, ALIAS_NODES_MAX, DEPTH_MAX, Dialect, ENTRIES_MAX, Mode, NODES_MAX, ParsedDocument,
+    Place, Sink, YamlError,
 };
 
 /// Reads every document of `text`, and hands each over as soon as it is complete.
@@ -85,6 +85,8 @@ struct Tree<'a> {
     open: Vec<Open>,
     anchors: BTreeMap<usize, Node>,
     nodes: usize,
+    /// Number of documents and parts that the sink has taken.
+    entries: usize,
     alias_nodes: usize,
     alias_bytes: usize,
     root: Option<(Value, usize)>,
@@ -99,6 +101,7 @@ impl<'a> Tree<'a> {
             open: Vec::new(),
             anchors: BTreeMap::new(),
             nodes: 0,
+            entries: 0,
             alias_nodes: 0,
             alias_bytes: 0,
             root: None,
@@ -114,6 +117,7 @@ impl<'a> Tree<'a> {
             }
             Event::DocumentEnd => {
                 if let Some((value, line)) = self.root.take().filter(|(value, _)| !value.is_null()) {
+                    self.entries += 1;
                     self.sink.document(ParsedDocument { value, file: self.file.to_owned(), line });
                 }
             }
@@ -378,6 +382,7 @@ impl<'a> Tree<'a> {
         if let Some(value) = self.sink.part(&keys, node.value) {
             return Some(Node { value, ..node });
         }
+        self.entries += 1;
         self.nodes = self.nodes.saturating_sub(node.nodes);
         if let Some(Open { body: Body::Mapping { key, .. }, .. }) = self.open.last_mut() {
             *key = None;
@@ -408,6 +413,9 @@ impl<'a> Tree<'a> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
             return Err(self.too_much(at, "nodes", NODES_MAX));
+        }
+        if self.entries >= ENTRIES_MAX {
+            return Err(self.too_much(at, "documents and list entries", ENTRIES_MAX));
         }
         Ok(())
     }

@@ -9,6 +9,8 @@ use crate::cli::failure::Failure;
 
 /// The page size of lists, in resources.
 const PAGE: &str = "1000";
+/// Maximum number of pages of one list. A hub is designed for 150,000 documents, and a page has at least 500.
+const PAGES_MAX: usize = 2_000;
 
 /// A client of the chosen node, with a default namespace.
 pub(in crate::cli) struct Session {
@@ -92,7 +94,7 @@ impl Session {
     ) -> Result<Value, Failure> {
         let parts = if as_table { "rows" } else { "items" };
         let (mut first, mut kept, mut from) = (None, vec![], None);
-        loop {
+        for _ in 0..PAGES_MAX {
             let path = path.clone().with("limit", PAGE).with_some("continue", from.as_deref());
             let mut page = self.client.json(Ask::get(path.as_str()).as_table(as_table)).await?;
             from = next_page(&mut page);
@@ -106,6 +108,7 @@ impl Session {
                 return Ok(whole.take());
             }
         }
+        Err(Failure::answer("list", format!("it exceeds the limit of {PAGES_MAX} pages")))
     }
 
     /// Reads a resource; `None` if it does not exist.

@@ -6,9 +6,12 @@
 use std::io::IsTerminal as _;
 use std::process::{Command, Stdio};
 
+use driftless_format::limit;
 use serde_json::{Value, json};
 
 const VERSIONS: [&str; 2] = ["client.authentication.k8s.io/v1", "client.authentication.k8s.io/v1beta1"];
+/// Maximum size of the program's output, in bytes.
+const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// Runs the program and returns the `status` of its answer. `cluster` is the kubeconfig's entry for the node.
 pub(super) fn issue(exec: &Value, cluster: &Value) -> Result<Value, String> {
@@ -42,11 +45,19 @@ pub(super) fn issue(exec: &Value, cluster: &Value) -> Result<Value, String> {
     }
     command.stdin(if is_interactive { Stdio::inherit() } else { Stdio::null() }).stderr(Stdio::inherit());
     let hint = exec["installHint"].as_str().map(|hint| format!("\n{hint}")).unwrap_or_default();
-    let output = command.output().map_err(|error| format!("cannot run {program}: {error}{hint}"))?;
-    if !output.status.success() {
-        return Err(format!("{program} failed: {}", output.status));
+    let child = command.stdout(Stdio::piped()).spawn();
+    let mut child = child.map_err(|error| format!("cannot run {program}: {error}{hint}"))?;
+    let output = limit::read(child.stdout.take().expect("standard output is piped"), OUTPUT_BYTES_MAX);
+    if output.is_err() {
+        // The program may have ended already.
+        let _ = child.kill();
     }
-    let mut answer: Value = serde_json::from_slice(&output.stdout)
+    let status = child.wait().map_err(|error| format!("cannot wait for {program}: {error}"))?;
+    let output = output.map_err(|error| format!("cannot read the output of {program}: {error}"))?;
+    if !status.success() {
+        return Err(format!("{program} failed: {status}"));
+    }
+    let mut answer: Value = serde_json::from_slice(&output)
         .map_err(|error| format!("{program} printed no ExecCredential: {error}"))?;
     if answer["kind"] != "ExecCredential" || answer["apiVersion"] != version {
         return Err(format!("{program} printed no ExecCredential of {version}"));
@@ -82,6 +93,7 @@ mod tests {
         let absent = json!({"apiVersion": VERSIONS[0], "command": "/absent/login", "installHint": "ask Ada"});
         assert!(refused(absent).ends_with("\nask Ada"));
         assert!(refused(shell("exit 3", json!({}))).contains("sh failed: exit status: 3"));
+        assert!(refused(shell("exec yes", json!({}))).contains("limit of 1 MiB"));
         assert!(refused(shell("echo hello", json!({}))).contains("sh printed no ExecCredential"));
         assert!(refused(shell("", json!({"apiVersion": "v1alpha1"}))).contains("v1alpha1"));
     }

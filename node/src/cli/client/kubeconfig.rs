@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use driftless_format::limit::{self, FILE_BYTES_MAX};
 use driftless_format::yaml;
 use driftless_identity::{ADMIN_KUBECONFIG, ClientConfig, KubeconfigError, parse_kubeconfig};
 use serde_json::{Value, json};
@@ -102,7 +103,8 @@ fn read_all(files: &[PathBuf]) -> Result<Value, Failure> {
 /// Reads a kubeconfig, which people may write in any style of YAML.
 pub(in crate::cli) fn read_yaml(path: &Path) -> Result<Value, Failure> {
     let shown = path.display().to_string();
-    let bytes = std::fs::read(path).map_err(|source| Failure::io("read", shown.clone(), source))?;
+    let bytes = limit::read_file(path, FILE_BYTES_MAX)
+        .map_err(|source| Failure::io("read", shown.clone(), source))?;
     let mut found = json!({});
     yaml::each_document(&shown, &bytes, yaml::Mode::Lenient, &mut |document| found = document.value)?;
     match found {
@@ -167,7 +169,8 @@ pub(in crate::cli) fn credentials(
 /// Replaces `tokenFile` and `exec` by what they yield.
 fn complete(user: &mut Value, name: &str, cluster: &Value) -> Result<(), Failure> {
     if let Some(path) = user["tokenFile"].as_str().filter(|path| !path.is_empty()) {
-        let token = std::fs::read_to_string(path).map_err(|source| Failure::io("read", path, source))?;
+        let token =
+            driftless_format::text::read_file(path).map_err(|source| Failure::io("read", path, source))?;
         if token.trim().is_empty() {
             return Err(wrong("user", name, "tokenFile", "names an empty file"));
         }
@@ -202,7 +205,8 @@ fn with_authority(cluster: &Value) -> Result<Value, Failure> {
     if let Some(Value::String(path)) = fields.remove("certificate-authority")
         && !fields.contains_key("certificate-authority-data")
     {
-        let pem = std::fs::read(&path).map_err(|source| Failure::io("read", path, source))?;
+        let pem =
+            limit::read_file(&path, FILE_BYTES_MAX).map_err(|source| Failure::io("read", path, source))?;
         fields.insert("certificate-authority-data".to_owned(), json!(STANDARD.encode(pem)));
     }
     Ok(cluster)

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::stream;
-use http_body_util::{BodyExt as _, Limited, StreamBody};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::Method;
 use hyper::body::{Bytes, Frame, Incoming};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{ANSWER_BYTES_MAX, Answer, Ask, Client, ClientError, Refusal, Sender, WRITE_DOUBT};
+use super::{Answer, Ask, Client, ClientError, Sender, WRITE_DOUBT};
 
 /// Bytes that the client reads from a file at a time.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -60,16 +60,8 @@ impl Download {
 impl Client {
     /// Requests a file.
     pub async fn download(&self, path: &str) -> Result<Download, ClientError> {
-        let (response, connection) = self.exchange(Ask::get(path)).await?;
-        let status = response.status();
-        if status.is_success() {
-            let server = self.server().to_owned();
-            let body = response.into_body();
-            return Ok(Download { server, body, _connection: connection });
-        }
-        let collected = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let bytes = collected.map_err(|error| self.broken(error, ""))?.to_bytes();
-        Err(ClientError::Refused(Box::new(Refusal::read(status, &bytes))))
+        let (body, connection) = self.stream(Ask::get(path)).await?;
+        Ok(Download { server: self.server().to_owned(), body, _connection: connection })
     }
 
     /// Streams a file to a node and returns the answer's JSON.
@@ -95,8 +87,7 @@ impl Client {
         let answer = async {
             let response = sender.send_request(self.request_with(&ask, body)).await;
             let (parts, body) = response.map_err(|error| self.broken(error, WRITE_DOUBT))?.into_parts();
-            let collected = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-            let bytes = collected.map_err(|error| self.broken(error, WRITE_DOUBT))?.to_bytes();
+            let bytes = self.collect(body, WRITE_DOUBT).await?;
             Ok(Answer::read(self.server(), parts.status, parts.headers, &bytes)?.value)
         };
         let server = self.server().to_owned();

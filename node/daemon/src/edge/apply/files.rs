@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 
 use driftless_fleet::drift::Difference;
 use driftless_format::config::{plain, read_back, read_env_back, to_env, to_json};
+use driftless_format::limit::{self, FILE_BYTES_MAX};
+use driftless_format::text;
 use driftless_format::yaml::to_yaml;
 use serde_json::Value;
 
@@ -79,7 +81,12 @@ pub(super) fn differences(
     config: &Value,
     is_as_rendered: bool,
 ) -> Option<Vec<Difference>> {
-    let bytes = fs::read(dir.join(name)).ok().filter(|bytes| !bytes.is_empty())?;
+    let bytes = match limit::read_file(dir.join(name), FILE_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            return Some(vec![Difference::whole(name)]);
+        }
+        read => read.ok().filter(|bytes| !bytes.is_empty())?,
+    };
     let read = match name {
         _ if !is_as_rendered => None,
         HASH_FILE => return None,
@@ -98,7 +105,7 @@ pub fn rendered_hash(dir: &Path) -> Option<String> {
     if !FILES.iter().all(|name| dir.join(name).is_file()) {
         return None;
     }
-    Some(fs::read_to_string(dir.join(HASH_FILE)).ok()?.trim().to_owned())
+    Some(text::read_file(dir.join(HASH_FILE)).ok()?.trim().to_owned())
 }
 
 /// Removes the files, the hash first.

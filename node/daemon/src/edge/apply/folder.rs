@@ -178,7 +178,9 @@ impl Folder {
     }
 
     fn digests(&self) -> Digests {
-        FILES.map(|name| Some(blake3::hash(&fs::read(self.dir.join(name)).ok()?)))
+        FILES.map(|name| {
+            Some(blake3::Hasher::new().update_reader(File::open(self.dir.join(name)).ok()?).ok()?.finalize())
+        })
     }
 
     fn stamps(&self) -> Stamps {

@@ -14,7 +14,7 @@ use super::merge::Rule;
 use super::nodes::{Nodes, Source};
 use super::template::Bindings;
 use crate::import::table::normal;
-use crate::import::{IMPORT_BYTES_MAX, Import, ImportError, read_all, some_of, unreadable};
+use crate::import::{IMPORT_BYTES_MAX, Import, ImportError, some_of, unreadable};
 use crate::yaml::{self, Dialect, ParsedDocument, Sink, UNKEPT};
 
 /// Most files in a directory of data.
@@ -259,7 +259,8 @@ impl File {
         total: &mut u64,
     ) -> Result<Self, ImportError> {
         let shown = path.display().to_string();
-        let bytes = read_all(&shown, std::fs::File::open(path).map_err(|error| unreadable(&shown, error))?)?;
+        let bytes =
+            crate::limit::read_file(path, IMPORT_BYTES_MAX).map_err(|error| unreadable(&shown, error))?;
         *total += bytes.len() as u64;
         if *total > IMPORT_BYTES_MAX {
             return Err(ImportError::TooLarge { path: format!("the data of {}", import.name) });

@@ -9,7 +9,7 @@ use super::levels::Levels;
 use super::template::variable;
 use crate::import::labels::{latin, marked};
 use crate::import::table::{Table, normal};
-use crate::import::{Import, ImportError, open, read_all};
+use crate::import::{Import, ImportError, source};
 
 /// Variables that hold the name of a node, its part before the first dot, and the rest. All are in normal form.
 const WHOLE_NAME: [&str; 5] = ["fqdn", "networkingfqdn", "clientcert", "trustedcertname", "certname"];
@@ -51,7 +51,8 @@ impl Nodes {
             option: "--nodes",
             why: "is needed: a CSV of the nodes, the name first, then what the paths of the hierarchy call by name".to_owned(),
         })?;
-        let text = import.decode(path, read_all(path, open(path)?)?)?;
+        let text = import.decode(path, source::read(path)?)?;
+        crate::import::table::check_length(path, &text)?;
         let variables = levels.all.iter().flat_map(|level| level.template.variables());
         let variables: BTreeMap<String, &str> = variables.map(|name| (normal(name), name)).collect();
         let table = table(path, &text, &variables)?;

@@ -1,10 +1,11 @@
 //! `authority` moves the fleet's authority off a hub and back, and signs requests where the key is kept.
 
-use std::io::{BufRead as _, IsTerminal as _};
+use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use driftless_fleet::clock::now_ms;
+use driftless_format::limit::{self, FILE_BYTES_MAX};
 use driftless_identity::{NodeIdentity, SecretKey, SigningRequest};
 use serde_json::Value;
 
@@ -173,14 +174,16 @@ fn confirmed() -> Result<bool, Failure> {
         crate::cli::output::note::note("Sign all of it? Type yes:");
     }
     let mut line = String::new();
-    let read = std::io::stdin().lock().read_line(&mut line);
+    // A longer line is not "yes".
+    let read = std::io::stdin().lock().take(1 << 10).read_line(&mut line);
     read.map_err(|source| Failure::io("read", "standard input", source))?;
     Ok(line.trim() == "yes")
 }
 
 fn read_json(file: &Path) -> Result<Value, Failure> {
     let shown = file.display().to_string();
-    let text = std::fs::read(file).map_err(|source| Failure::io("read", shown.clone(), source))?;
+    let text = limit::read_file(file, FILE_BYTES_MAX)
+        .map_err(|source| Failure::io("read", shown.clone(), source))?;
     serde_json::from_slice(&text)
         .map_err(|error| Failure::Refused(format!("{shown} is not what it should be: {error}")))
 }

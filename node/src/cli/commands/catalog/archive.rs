@@ -4,26 +4,26 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read, Seek as _, SeekFrom};
-use std::path::{Component, Path, PathBuf};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
 
 use driftless_content::Digest;
 use driftless_content::oci::{Descriptor, MANIFEST, MANIFEST_BYTES_MAX, Reference};
-use flate2::read::MultiGzDecoder;
+use driftless_format::archive::{self, ArchiveType, MemberIndex};
+use driftless_format::limit;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::images::{Bytes, Images};
-use super::items;
 use crate::cli::failure::Failure;
 
-const GZIP: &[u8] = &[0x1f, 0x8b];
 /// The file at the top of an OCI layout, and that of Docker's older archive.
 const INDEX: &str = "index.json";
 const DOCKER_LIST: &str = "manifest.json";
-/// Annotations with the name of an image. The second one may hold a bare tag.
-const NAMES: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
+/// Maximum number of layers that the images of Docker's older archive name together.
+const LAYERS_MAX: usize = 65_536;
 
 /// What a path holds.
 pub(super) enum Found {
@@ -37,8 +37,10 @@ pub(super) enum Found {
 /// Saved images.
 pub(super) struct Archive {
     path: PathBuf,
-    /// Place and length of each file in a tar file. A folder has none.
-    places: Option<Places>,
+    /// The files of a tar archive; `None` for a folder.
+    members: Option<MemberIndex>,
+    /// Digest and size of the files that were hashed, by their range in the archive. Images share layers.
+    hashed: BTreeMap<(u64, u64), (Digest, u64)>,
     /// The files of blobs that are not named by their digest.
     files: BTreeMap<Digest, PathBuf>,
     /// Manifests that the command has made for Docker's older archive.
@@ -47,7 +49,25 @@ pub(super) struct Archive {
     _copy: Option<NamedTempFile>,
 }
 
-type Places = BTreeMap<PathBuf, (u64, u64)>;
+/// The `index.json` of an OCI layout, with one view of its entries.
+#[derive(Deserialize)]
+struct Index<T> {
+    manifests: Option<Vec<T>>,
+}
+
+#[derive(Deserialize)]
+struct Annotated {
+    annotations: Option<ImageNames>,
+}
+
+#[derive(Deserialize)]
+struct ImageNames {
+    #[serde(rename = "io.containerd.image.name")]
+    containerd: Option<String>,
+    /// This one may be a bare tag.
+    #[serde(rename = "org.opencontainers.image.ref.name")]
+    oci: Option<String>,
+}
 
 /// An image of Docker's older archive.
 #[derive(Deserialize)]
@@ -74,45 +94,46 @@ pub(super) fn identify(path: &Path) -> io::Result<Found> {
     if metadata.len() == 0 {
         return Err(io::Error::other("it is empty"));
     }
-    let is_packed = starts_with(File::open(path)?, GZIP)?;
-    let unpacked = || File::open(path).map(MultiGzDecoder::new);
-    // Any other file is no tar file from its first bytes on.
-    let places = match is_packed {
-        true => places(tar::Archive::new(unpacked()?).entries()?),
-        false => places(tar::Archive::new(File::open(path)?).entries_with_seek()?),
-    };
-    let has = |name: &str| places.contains_key(Path::new(name));
-    if has("oci-layout") || (has(DOCKER_LIST) && has("repositories")) {
-        let mut copy = is_packed.then(NamedTempFile::new).transpose()?;
-        if let Some(copy) = &mut copy {
-            io::copy(&mut unpacked()?, copy)?;
-        }
-        return Ok(Found::Images(Archive::at(path, Some(places), copy)));
-    }
-    let is_chart =
-        is_packed && places.keys().any(|name| name.ends_with("Chart.yaml") && name.iter().count() == 2);
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-    let is_text = ["yaml", "yml", "json"].iter().any(|known| extension == *known);
-    Ok(if is_chart {
-        Found::Chart
-    } else if is_text {
-        Found::Manifests
-    } else {
-        Found::File
-    })
+    match archive::identify(path)? {
+        ArchiveType::Images => {
+            let mut copy = archive::is_gzip(File::open(path)?)?.then(NamedTempFile::new).transpose()?;
+            if let Some(copy) = &mut copy {
+                archive::decompress_images(path, copy)?;
+            }
+            let members = archive::index_images(copy.as_ref().map_or(path, NamedTempFile::path))?;
+            Ok(Found::Images(Archive::at(path, Some(members), copy)))
+        }
+        ArchiveType::Chart => Ok(Found::Chart),
+        ArchiveType::Other if ["yaml", "yml", "json"].iter().any(|known| extension == *known) => {
+            Ok(Found::Manifests)
+        }
+        ArchiveType::Other => Ok(Found::File),
+    }
 }
 
 impl Archive {
-    fn at(path: &Path, places: Option<Places>, copy: Option<NamedTempFile>) -> Self {
+    fn at(path: &Path, members: Option<MemberIndex>, copy: Option<NamedTempFile>) -> Self {
         let path = copy.as_ref().map_or(path, NamedTempFile::path).to_owned();
-        Self { path, places, files: BTreeMap::new(), made: BTreeMap::new(), _copy: copy }
+        Self {
+            path,
+            members,
+            hashed: BTreeMap::new(),
+            files: BTreeMap::new(),
+            made: BTreeMap::new(),
+            _copy: copy,
+        }
     }
 
     /// Returns the images, each once for each of its names.
     pub(super) fn images(&mut self) -> io::Result<Vec<(Descriptor, Option<Reference>)>> {
         let mut images = vec![];
-        if self.places.as_ref().is_some_and(|places| !places.contains_key(Path::new(INDEX))) {
-            for saved in Vec::<Saved>::deserialize(self.json(DOCKER_LIST)?)? {
+        if self.members.as_ref().is_some_and(|members| !members.contains_key(Path::new(INDEX))) {
+            let all: Vec<Saved> = self.json(DOCKER_LIST)?;
+            if all.iter().map(|saved| saved.layers.len()).sum::<usize>() > LAYERS_MAX {
+                return Err(limit::exceeded(format!("they exceed the limit of {LAYERS_MAX} layers")));
+            }
+            for saved in all {
                 let descriptor = self.make_manifest(&saved)?;
                 let mut names: Vec<_> =
                     saved.repo_tags.iter().flatten().map(|name| name.parse().ok()).collect();
@@ -120,10 +141,12 @@ impl Archive {
                 images.extend(names.into_iter().map(|name| (descriptor.clone(), name)));
             }
         } else {
-            for entry in items(&self.json(INDEX)?["manifests"]) {
-                let name = NAMES.iter().find_map(|key| entry["annotations"][key].as_str());
+            let descriptors = self.json::<Index<Descriptor>>(INDEX)?.manifests.unwrap_or_default();
+            let names = self.json::<Index<Annotated>>(INDEX)?.manifests.unwrap_or_default();
+            for (descriptor, Annotated { annotations }) in descriptors.into_iter().zip(names) {
+                let name = annotations.and_then(|names| names.containerd.or(names.oci));
                 let name = name.filter(|name| name.contains([':', '/'])).and_then(|name| name.parse().ok());
-                images.push((Descriptor::deserialize(entry)?, name));
+                images.push((descriptor, name));
             }
         }
         if images.is_empty() { Err(io::Error::other("it has none")) } else { Ok(images) }
@@ -134,7 +157,7 @@ impl Archive {
         let config = self.describe(&saved.config, "application/vnd.oci.image.config.v1+json")?;
         let mut layers = vec![];
         for layer in &saved.layers {
-            let packing = if starts_with(self.file(layer)?, GZIP)? { "+gzip" } else { "" };
+            let packing = if archive::is_gzip(self.file(layer)?)? { "+gzip" } else { "" };
             layers.push(self.describe(layer, &format!("application/vnd.oci.image.layer.v1.tar{packing}"))?);
         }
         let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers});
@@ -149,22 +172,43 @@ impl Archive {
     }
 
     fn describe(&mut self, name: &Path, media_type: &str) -> io::Result<Descriptor> {
-        let (digest, size) = Digest::of_reader(self.file(name)?)?;
+        let range = self.range(name)?;
+        let (digest, size) = match self.hashed.get(&range) {
+            Some(hashed) => *hashed,
+            None => Digest::of_reader(self.file(name)?)?,
+        };
+        self.hashed.insert(range, (digest, size));
         self.files.insert(digest, name.to_owned());
         Ok(Descriptor { media_type: media_type.to_owned(), digest, size: Some(size) })
     }
 
-    fn json(&self, name: &str) -> io::Result<Value> {
-        Ok(serde_json::from_reader(io::BufReader::new(self.file(Path::new(name))?.take(MANIFEST_BYTES_MAX)))?)
+    fn json<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
+        let bytes = limit::read(self.file(Path::new(name))?, MANIFEST_BYTES_MAX);
+        let bytes = bytes.map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
+        Ok(serde_json::from_slice(&bytes)?)
     }
 
     fn file(&self, name: &Path) -> io::Result<Bytes> {
-        let Some(places) = &self.places else { return Ok(Box::new(File::open(self.path.join(name))?)) };
-        let missing = || io::Error::new(io::ErrorKind::NotFound, format!("it lacks {}", name.display()));
-        let (place, length) = *places.get(&plain(name)).ok_or_else(missing)?;
+        if self.members.is_none() {
+            let path = self.path.join(name);
+            // A pipe or a device in its place would block, or never end.
+            if !path.metadata()?.is_file() {
+                return Err(io::Error::other(format!("{} is not a regular file", name.display())));
+            }
+            return Ok(Box::new(File::open(path)?));
+        }
+        let (offset, length) = self.range(name)?;
         let mut file = File::open(&self.path)?;
-        file.seek(SeekFrom::Start(place))?;
+        file.seek(SeekFrom::Start(offset))?;
         Ok(Box::new(file.take(length)))
+    }
+
+    /// Returns the offset and the length of a file in a tar archive.
+    fn range(&self, name: &Path) -> io::Result<(u64, u64)> {
+        let range = self.members.as_ref().and_then(|members| members.get(&archive::normalized(name)));
+        range
+            .copied()
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("it lacks {}", name.display())))
     }
 }
 
@@ -182,43 +226,4 @@ impl Images for Archive {
             _ => Failure::io("read", self.path.display().to_string(), error),
         })
     }
-}
-
-/// Lists the files of a tar file, up to the first entry that is none. Docker saves a repeated layer as a link.
-fn places<R: Read>(entries: tar::Entries<'_, R>) -> Places {
-    let mut places = Places::new();
-    let mut links = vec![];
-    for entry in entries.map_while(Result::ok) {
-        let Ok(name) = entry.path().map(|name| plain(&name)) else { continue };
-        match entry.link_name() {
-            Ok(Some(target)) if entry.header().entry_type().is_symlink() => {
-                links.push((plain(&name.with_file_name(target.as_os_str())), name));
-            }
-            Ok(Some(target)) => links.push((plain(&target), name)),
-            _ => drop(places.insert(name, (entry.raw_file_position(), entry.size()))),
-        }
-    }
-    for (target, name) in links {
-        places.extend(places.get(&target).copied().map(|place| (name, place)));
-    }
-    places
-}
-
-/// Returns a path without `.` and `..`.
-fn plain(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => plain.push(name),
-            Component::ParentDir => drop(plain.pop()),
-            _ => {}
-        }
-    }
-    plain
-}
-
-fn starts_with(file: impl Read, start: &[u8]) -> io::Result<bool> {
-    let mut first = vec![];
-    file.take(start.len() as u64).read_to_end(&mut first)?;
-    Ok(first == start)
 }

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use driftless_content::Digest;
 use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, Manifest, Platforms, Reference};
 use driftless_content::release::{Artifact, CHART, MANIFESTS};
+use driftless_format::archive::{CHART_BYTES_MAX, check_chart};
+use driftless_format::limit;
 
 use super::archive::{self, Archive, Found};
 use super::images::{Bytes, Images};
@@ -19,6 +21,12 @@ use crate::cli::output::note::note;
 
 /// Most indexes above each other.
 const DEPTH_MAX: usize = 8;
+/// Maximum size of all image manifests and indexes of one push, in bytes. They stay in memory until they are sent.
+const MANIFESTS_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of blobs of one push, as of a release.
+const BLOBS_MAX: usize = 65_536;
+/// Maximum number of images and signatures of one push. A release has room for fewer.
+const ARTIFACTS_MAX: usize = 1_024;
 
 /// What an operator asks to push.
 pub(super) struct Order {
@@ -58,11 +66,14 @@ struct Gathering<'a> {
     gathered: Gathered,
     /// The images that manifests and charts name, each with the first source that does.
     named: BTreeMap<Reference, String>,
+    /// The size of the manifests and indexes that were read.
+    manifests_bytes: u64,
 }
 
 /// Reads all sources, and then the images that they name and do not bring themselves.
 pub(super) fn gather(order: &Order) -> Result<Gathered, Failure> {
-    let mut all = Gathering { order, gathered: Gathered::default(), named: BTreeMap::new() };
+    let mut all =
+        Gathering { order, gathered: Gathered::default(), named: BTreeMap::new(), manifests_bytes: 0 };
     for source in &order.sources {
         let is_reference = source.contains([':', '@']) && !source.starts_with(['.', '/']);
         if is_reference && !Path::new(source).exists() {
@@ -95,12 +106,13 @@ impl Gathering<'_> {
             Found::ChartFolder => {
                 let dir = Arc::new(tempfile::tempdir().map_err(failed)?);
                 let packed = workloads::pack_chart(path, dir.path())?;
+                File::open(&packed).and_then(|mut file| check_chart(&mut file)).map_err(failed)?;
                 self.render(source, &packed)?;
                 self.take_file(&packed, CHART, Some(dir))
             }
             Found::Chart => self.render(source, path).and_then(|()| self.take_file(path, CHART, None)),
             Found::Manifests if self.order.takes_images => {
-                self.note_images(source, &std::fs::read(path).map_err(failed)?)?;
+                self.note_images(source, &workloads::read_manifests(path)?)?;
                 self.take_file(path, MANIFESTS, None)
             }
             Found::Manifests => self.take_file(path, MANIFESTS, None),
@@ -185,8 +197,12 @@ impl Gathering<'_> {
             children.iter().find(|child| child.media_type == CHART).filter(|_| self.order.takes_images);
         let Some(chart) = chart else { return Ok(()) };
         let failed = |error| Failure::io("copy", &url, error);
+        if chart.size > Some(CHART_BYTES_MAX) {
+            return Err(failed(limit::too_large(CHART_BYTES_MAX)));
+        }
         let mut copy = tempfile::Builder::new().suffix(".tgz").tempfile().map_err(failed)?;
         io::copy(&mut images.open(chart)?.take(chart.size.unwrap_or_default()), &mut copy).map_err(failed)?;
+        copy.reopen().and_then(|mut file| check_chart(&mut file)).map_err(failed)?;
         self.render(&url, copy.path())
     }
 
@@ -198,12 +214,11 @@ impl Gathering<'_> {
         depth: usize,
     ) -> Result<Manifest, Failure> {
         let refused = |why: &str| Failure::Refused(format!("manifest {}: {why}", top.digest));
-        let mut bytes = vec![];
-        images
-            .open(top)?
-            .take(MANIFEST_BYTES_MAX)
-            .read_to_end(&mut bytes)
-            .map_err(|error| refused(&error.to_string()))?;
+        let bytes = limit::read(images.open(top)?, MANIFEST_BYTES_MAX);
+        let mut bytes = bytes.map_err(|error| refused(&error.to_string()))?;
+        bytes.shrink_to_fit();
+        self.manifests_bytes += bytes.len() as u64;
+        self.check_limits()?;
         if Digest::of(&bytes) != top.digest {
             return Err(refused("its source gave other bytes"));
         }
@@ -237,6 +252,19 @@ impl Gathering<'_> {
             }
         }
         Ok(manifest)
+    }
+
+    fn check_limits(&self) -> Result<(), Failure> {
+        let exceeded = if self.manifests_bytes > MANIFESTS_BYTES_MAX {
+            format!("{} of manifests", limit::shown(MANIFESTS_BYTES_MAX))
+        } else if self.gathered.blobs.len() > BLOBS_MAX {
+            format!("{BLOBS_MAX} blobs")
+        } else if self.gathered.artifacts.len() > ARTIFACTS_MAX {
+            format!("{ARTIFACTS_MAX} images and signatures")
+        } else {
+            return Ok(());
+        };
+        Err(Failure::Refused(format!("the sources exceed the limit of {exceeded}; nothing was sent")))
     }
 
     fn render(&mut self, source: &str, chart: &Path) -> Result<(), Failure> {

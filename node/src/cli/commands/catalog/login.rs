@@ -1,19 +1,27 @@
 //! The operator's logins at registries, as `docker login`, `podman login` and `helm registry login` keep them.
 
-use std::io::{ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use driftless_content::oci::{DEFAULT_REGISTRY, Reference};
+use driftless_format::limit::{self, FILE_BYTES_MAX};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
 
 use super::text;
 use crate::cli::failure::Failure;
 
 /// The name under which Docker keeps the login of its default registry.
 const DEFAULT_KEY: &str = "https://index.docker.io/v1/";
+/// Maximum size of a credential helper's output, in bytes.
+const HELPER_BYTES_MAX: u64 = 1 << 20;
+/// Maximum time for a credential helper, which may wait for a passphrase.
+const HELPER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A login.
 pub(super) enum Login {
@@ -37,7 +45,7 @@ impl Login {
 pub(super) fn of(reference: &Reference, given: Option<&Path>) -> Result<Option<Login>, Failure> {
     for path in given.map_or_else(|| files().collect(), |path| vec![path.to_owned()]) {
         let failed = |error| Failure::io("read the logins in", path.display().to_string(), error);
-        let bytes = match std::fs::read(&path) {
+        let bytes = match limit::read_file(&path, FILE_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound && given.is_none() => continue,
             bytes => bytes.map_err(failed)?,
         };
@@ -86,23 +94,38 @@ fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, Fai
 fn from_helper(helper: &str, server: &str) -> Result<Option<Login>, Failure> {
     let program = format!("docker-credential-{helper}");
     let failed = |error| Failure::io("run", &program, error);
-    let mut child = Command::new(&program)
-        .arg("get")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .map_err(failed)?;
-    child.stdin.take().map_or(Ok(()), |mut input| input.write_all(server.as_bytes())).map_err(failed)?;
-    let output = child.wait_with_output().map_err(failed)?;
-    if !output.status.success() {
-        return Ok(None);
-    }
-    let said: Value = serde_json::from_slice(&output.stdout).map_err(|error| failed(error.into()))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let output =
+        runtime.block_on(async { tokio::time::timeout(HELPER_TIMEOUT, run_helper(&program, server)).await });
+    let late =
+        |_| failed(io::Error::other(format!("it exceeds the limit of {} s", HELPER_TIMEOUT.as_secs())));
+    let Some(output) = output.map_err(late)?.map_err(failed)? else { return Ok(None) };
+    let said: Value = serde_json::from_slice(&output).map_err(|error| failed(error.into()))?;
     Ok(match (text(&said["Username"]), text(&said["Secret"])) {
         (_, "") => None,
         ("<token>", token) => Some(Login::Token(token.to_owned())),
         (user, password) => Some(Login::Password(STANDARD.encode(format!("{user}:{password}")))),
     })
+}
+
+/// Returns the output of a credential helper, or `None` if it fails. Dropping the future kills the helper.
+async fn run_helper(program: &str, server: &str) -> io::Result<Option<Vec<u8>>> {
+    let mut child = Command::new(program)
+        .arg("get")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    child.stdin.take().expect("standard input is piped").write_all(server.as_bytes()).await?;
+    let mut output = vec![];
+    let stdout = child.stdout.take().expect("standard output is piped");
+    if stdout.take(HELPER_BYTES_MAX + 1).read_to_end(&mut output).await? as u64 > HELPER_BYTES_MAX {
+        return Err(limit::exceeded(format!(
+            "its output exceeds the limit of {}",
+            limit::shown(HELPER_BYTES_MAX)
+        )));
+    }
+    Ok(child.wait().await?.success().then_some(output))
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Reads one repository of a registry, by the OCI distribution specification 1.1.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read as _;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,22 +11,51 @@ use driftless_content::oci::{
 };
 use driftless_content::registry::tags;
 use driftless_fleet::clock::now_ms;
-use serde::Deserialize as _;
-use serde_json::Value;
+use driftless_format::limit;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 use ureq::http::Response;
 use ureq::{Agent, Body};
 
 use super::images::{Bytes, Images};
 use super::login::{self, Login};
-use super::{items, text};
 use crate::cli::client::web;
 use crate::cli::failure::Failure;
 
 /// Most pages of one list of tags or referrers, and its most bytes.
 const PAGES_MAX: usize = 1_000;
 const LIST_BYTES_MAX: usize = 16 << 20;
+/// Maximum length of a registry's error message that is quoted, in characters.
+const MESSAGE_CHARS_MAX: usize = 1_000;
 /// The pause after a rate limit that names none.
 const UNNAMED_PAUSE: Duration = Duration::from_secs(3_600);
+
+/// The parts of a registry's JSON responses that the client reads. A tree of all values could take 100 times their size.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ResponseBody {
+    #[serde(rename = "mediaType")]
+    media_type: Option<String>,
+    token: Option<String>,
+    access_token: Option<String>,
+    errors: Option<Vec<ResponseError>>,
+}
+
+#[derive(Deserialize)]
+struct ResponseError {
+    message: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct TagsPage {
+    tags: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct ReferrersPage {
+    manifests: Option<Vec<Descriptor>>,
+}
 
 /// A repository.
 pub(in crate::cli::commands) struct Registry {
@@ -79,8 +107,9 @@ impl Registry {
         if name.parse().is_ok_and(|wanted: Digest| wanted != digest) {
             return Err(self.refusal(&format!("gave other bytes for {name}")));
         }
-        let own = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
-        let media_type = [text(&own["mediaType"]), &said].into_iter().find(|found| MANIFESTS.contains(found));
+        let own =
+            serde_json::from_slice::<ResponseBody>(&bytes).unwrap_or_default().media_type.unwrap_or_default();
+        let media_type = [own.as_str(), &said].into_iter().find(|found| MANIFESTS.contains(found));
         let media_type = media_type
             .ok_or_else(|| self.refusal(&format!("gave {said:?} for {name}, which is no image")))?;
         let descriptor =
@@ -91,7 +120,7 @@ impl Registry {
 
     /// Returns the digest of a tag, if the registry tells it. Docker Hub does not count this question as a pull.
     pub(in crate::cli::commands) fn digest_of(&self, tag: &str) -> Result<Option<Digest>, Failure> {
-        let response = self.ask(true, &self.path("manifests", tag))?;
+        let response = self.ask(true, &self.path("manifests", tag), web::REQUEST_TIME_MAX)?;
         Ok(response.and_then(|response| {
             response.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
         }))
@@ -99,8 +128,9 @@ impl Registry {
 
     /// Returns all tags.
     pub(in crate::cli::commands) fn tags(&self) -> Result<BTreeSet<String>, Failure> {
-        let tags = self.list(self.path("tags", "list"), "tags")?.ok_or_else(|| self.no_access())?;
-        Ok(tags.iter().map(text).filter(|tag| is_tag(tag)).map(str::to_owned).collect())
+        let mut tags = BTreeSet::new();
+        let take = |page: TagsPage| tags.extend(page.tags.into_iter().flatten().filter(|tag| is_tag(tag)));
+        if self.list(self.path("tags", "list"), "tags", take)? { Ok(tags) } else { Err(self.no_access()) }
     }
 
     /// Returns the manifests that refer to a subject, or `None` if the registry keeps no such lists.
@@ -108,10 +138,10 @@ impl Registry {
         &self,
         subject: Digest,
     ) -> Result<Option<Vec<Descriptor>>, Failure> {
-        let listed = self.list(self.path("referrers", &subject.to_string()), "manifests")?;
-        let read =
-            |entries: Vec<Value>| entries.iter().map(Descriptor::deserialize).collect::<Result<_, _>>();
-        listed.map(read).transpose().map_err(|error| self.refusal(&error.to_string()))
+        let mut referrers = vec![];
+        let take = |page: ReferrersPage| referrers.extend(page.manifests.into_iter().flatten());
+        let exists = self.list(self.path("referrers", &subject.to_string()), "manifests", take)?;
+        Ok(exists.then_some(referrers))
     }
 
     /// Returns the signatures and other artifacts that belong to a manifest, each with its reference.
@@ -139,13 +169,18 @@ impl Registry {
         self.pause.get().copied()
     }
 
-    /// Returns the entries of a field on all pages of a list, or `None` if there is no such list.
-    fn list(&self, mut path: String, field: &str) -> Result<Option<Vec<Value>>, Failure> {
-        let (mut entries, mut bytes) = (vec![], 0);
+    /// Passes each page of a list to `take`. Returns false if there is no such list.
+    fn list<P: DeserializeOwned>(
+        &self,
+        mut path: String,
+        field: &str,
+        mut take: impl FnMut(P),
+    ) -> Result<bool, Failure> {
+        let (began, mut bytes) = (Instant::now(), 0);
         for page in 0..PAGES_MAX {
             let Some(response) = self.get(&path)? else {
                 return if page == 0 {
-                    Ok(None)
+                    Ok(false)
                 } else {
                     Err(self.refusal(&format!("lacks a later page of its {field}")))
                 };
@@ -153,30 +188,31 @@ impl Registry {
             let link = response.headers().get("link").and_then(|link| link.to_str().ok());
             let link = link.and_then(|link| Some(link.split_once('<')?.1.split_once('>')?.0));
             let next = link.map(|link| link.strip_prefix(&self.origin).unwrap_or(link).to_owned());
-            let listed = self.json(response)?;
-            bytes += listed.to_string().len();
-            entries.extend(items(&listed[field]).cloned());
+            let listed = self.whole(response)?;
+            bytes += listed.len();
+            take(self.parse(&listed)?);
             match next.filter(|next| next.starts_with('/')) {
-                None => return Ok(Some(entries)),
-                Some(_) if bytes > LIST_BYTES_MAX => break,
+                None => return Ok(true),
+                Some(_) if bytes > LIST_BYTES_MAX || began.elapsed() > web::REQUEST_TIME_MAX => break,
                 Some(next) => path = next,
             }
         }
         Err(self.refusal(&format!(
-            "lists {field} on more than {PAGES_MAX} pages, or in more than {LIST_BYTES_MAX} bytes"
+            "lists {field} on more than {PAGES_MAX} pages, in more than {LIST_BYTES_MAX} bytes, or for more than {} s", web::REQUEST_TIME_MAX.as_secs()
         )))
     }
 
     fn get(&self, path: &str) -> Result<Option<Response<Body>>, Failure> {
-        self.ask(false, path)
+        self.ask(false, path, web::REQUEST_TIME_MAX)
     }
 
     /// Asks for a path, and signs in if the registry wants that. Returns `None` if there is no such thing.
-    fn ask(&self, is_head: bool, path: &str) -> Result<Option<Response<Body>>, Failure> {
+    fn ask(&self, is_head: bool, path: &str, timeout: Duration) -> Result<Option<Response<Body>>, Failure> {
         let mut authorization = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let ask = |authorization: Option<&String>| {
             let url = format!("{}{path}", self.origin);
             let request = if is_head { self.agent.head(url) } else { self.agent.get(url) };
+            let request = request.config().timeout_global(Some(timeout)).build();
             let mut request = request.header("accept", MANIFESTS.join(", "));
             if let Some(authorization) = authorization {
                 request = request.header("authorization", authorization);
@@ -210,10 +246,10 @@ impl Registry {
         if let Some(pause) = asked.or((status == 429).then_some(UNNAMED_PAUSE)) {
             self.pause.get_or_init(|| pause);
         }
-        let said = self.json(response).unwrap_or_default();
-        self.refusal(
-            format!("answers {status} {}", text(&said["errors"][0]["message"]).escape_debug()).trim_end(),
-        )
+        let errors = self.json(response).unwrap_or_default().errors.unwrap_or_default();
+        let message = errors.first().and_then(|error| error.message.as_deref()).unwrap_or_default();
+        let message: String = message.escape_debug().take(MESSAGE_CHARS_MAX).collect();
+        self.refusal(format!("answers {status} {message}").trim_end())
     }
 
     /// Answers a challenge of the registry with the header for further requests.
@@ -251,28 +287,24 @@ impl Registry {
             _ => return Err(self.no_access()),
         }
         let answer = self.json(answer)?;
-        Ok(answer["token"]
-            .as_str()
-            .or(answer["access_token"].as_str())
-            .map(|token| format!("Bearer {token}")))
+        Ok(answer.token.or(answer.access_token).map(|token| format!("Bearer {token}")))
     }
 
     fn path(&self, what: &str, name: &str) -> String {
         format!("/v2/{}/{what}/{name}", self.reference.repository)
     }
 
-    fn json(&self, response: Response<Body>) -> Result<Value, Failure> {
-        serde_json::from_slice(&self.whole(response)?)
-            .map_err(|error| self.refusal(&format!("gave no JSON: {error}")))
+    fn json(&self, response: Response<Body>) -> Result<ResponseBody, Failure> {
+        self.parse(&self.whole(response)?)
+    }
+
+    fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, Failure> {
+        serde_json::from_slice(bytes).map_err(|error| self.refusal(&format!("gave no valid JSON: {error}")))
     }
 
     fn whole(&self, response: Response<Body>) -> Result<Vec<u8>, Failure> {
-        let mut bytes = vec![];
-        let read = response.into_body().into_reader().take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes);
-        match read.map_err(|error| self.refusal(&format!("broke off: {error}")))? as u64 {
-            ..=MANIFEST_BYTES_MAX => Ok(bytes),
-            _ => Err(self.refusal(&format!("gave a manifest of more than {MANIFEST_BYTES_MAX} bytes"))),
-        }
+        limit::read(response.into_body().into_reader(), MANIFEST_BYTES_MAX)
+            .map_err(|error| self.refusal(&format!("gave a response that cannot be read: {error}")))
     }
 
     fn no_access(&self) -> Failure {
@@ -297,7 +329,9 @@ impl Images for Registry {
         }
         let path =
             self.path(if blob.is_manifest() { "manifests" } else { "blobs" }, &blob.digest.to_string());
-        let response = self.get(&path)?.ok_or_else(|| self.refusal(&format!("lacks {}", blob.digest)))?;
+        let size = blob.size.filter(|_| !blob.is_manifest()).unwrap_or_default();
+        let response = self.ask(false, &path, web::download_time_max(size))?;
+        let response = response.ok_or_else(|| self.refusal(&format!("lacks {}", blob.digest)))?;
         Ok(Box::new(response.into_body().into_reader()))
     }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
+use driftless_cluster::helm::{self, HelmError};
 use driftless_content::oci::Reference;
-use driftless_format::yaml::{Mode, each_document};
+use driftless_format::limit;
+use driftless_format::yaml::{INPUT_BYTES_MAX, Mode, each_document};
 use serde_json::Value;
 
 use super::items;
@@ -14,6 +16,12 @@ use crate::cli::failure::Failure;
 /// Lists of a pod whose elements have an `image`.
 const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
 const WAY: &str = "--no-images pushes it without its images";
+
+/// Reads a file of manifests, up to the size that a site applies.
+pub(super) fn read_manifests(path: &Path) -> Result<Vec<u8>, Failure> {
+    limit::read_file(path, INPUT_BYTES_MAX as u64)
+        .map_err(|error| Failure::Refused(format!("cannot read {}: {error}; {WAY}", path.display())))
+}
 
 /// Returns the images of all pods and their templates, at any depth and in any kind.
 pub(super) fn images(source: &str, manifests: &[u8]) -> Result<BTreeSet<Reference>, Failure> {
@@ -32,27 +40,28 @@ pub(super) fn render_chart(chart: &Path, app: &str, values: &[PathBuf]) -> Resul
         command.arg("--values").arg(file);
     }
     // Helm takes a relative path with a slash for a chart of a repository if the file is missing.
-    helm(command.arg("--").arg(app).arg(std::path::absolute(chart).unwrap_or(chart.to_owned())))
+    command.arg("--").arg(app).arg(std::path::absolute(chart).unwrap_or(chart.to_owned()));
+    run_helm(command)
         .map_err(|why| Failure::Refused(format!("the images of the chart are unknown: {why}; {WAY}")))
 }
 
 /// Packs the folder of a chart into an empty directory, and returns the file.
 pub(super) fn pack_chart(folder: &Path, into: &Path) -> Result<PathBuf, Failure> {
     let refused = |why: String| Failure::Refused(format!("{} cannot be packed: {why}", folder.display()));
-    helm(Command::new("helm").args(["package", "--destination"]).arg(into).arg("--").arg(folder))
-        .map_err(refused)?;
+    let mut command = Command::new("helm");
+    command.args(["package", "--destination"]).arg(into).arg("--").arg(folder);
+    run_helm(command).map_err(refused)?;
     let made = into.read_dir().and_then(|mut files| files.next().transpose());
     let made = made.map_err(|error| refused(error.to_string()))?;
     made.map(|file| file.path()).ok_or_else(|| refused("helm made no file".to_owned()))
 }
 
-fn helm(command: &mut Command) -> Result<Vec<u8>, String> {
-    let output =
-        command.stdin(Stdio::null()).output().map_err(|error| format!("helm does not start ({error})"))?;
-    if output.status.success() {
-        return Ok(output.stdout);
-    }
-    Err(format!("helm says: {}", String::from_utf8_lossy(&output.stderr).trim()))
+/// Runs helm from a blocking thread of the runtime.
+fn run_helm(command: Command) -> Result<Vec<u8>, String> {
+    tokio::runtime::Handle::current().block_on(helm::run(command)).map_err(|error| match error {
+        HelmError::Failed(message) => format!("helm says: {message}"),
+        error => error.to_string(),
+    })
 }
 
 /// The parser limits the depth of a value.

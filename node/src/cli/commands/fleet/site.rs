@@ -1,6 +1,6 @@
 //! `site` replaces the machines of a site, and decommissions closed sites.
 
-use std::io::IsTerminal as _;
+use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use clap::Subcommand;
 use driftless_core::name::Kind;
@@ -125,7 +125,12 @@ fn confirm(sites: &[String]) -> Result<(), Failure> {
         sites.join(", ")
     ));
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).map_err(|source| Failure::io("read", "the answer", source))?;
+    // A longer line is not "yes".
+    std::io::stdin()
+        .lock()
+        .take(1 << 10)
+        .read_line(&mut answer)
+        .map_err(|source| Failure::io("read", "the answer", source))?;
     match answer.trim().eq_ignore_ascii_case("yes") {
         true => Ok(()),
         false => Err(Failure::Refused("the answer was not yes. Nothing was changed.".to_owned())),

@@ -2,9 +2,9 @@
 
 use std::io::Read as _;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use driftless_content::Digest;
+use driftless_format::archive::CHART_BYTES_MAX;
 use driftless_format::import::Fetch;
 use ureq::Agent;
 use ureq::http::Uri;
@@ -12,10 +12,6 @@ use ureq::http::Uri;
 use super::known::Known;
 use crate::cli::client::web;
 
-/// Largest chart, in bytes. Helm unpacks no more.
-const CHART_BYTES_MAX: u64 = 100 << 20;
-/// Longest time for one chart.
-const DOWNLOAD_TIME_MAX: Duration = Duration::from_secs(600);
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Returns what finds digests. A release never changes, so it downloads none that the catalog has.
@@ -39,14 +35,18 @@ pub(super) fn digests(releases: Arc<Known>) -> Arc<Fetch> {
 }
 
 fn download(agent: &Agent, url: &str) -> Result<String, String> {
-    let request = agent.get(url).config().timeout_global(Some(DOWNLOAD_TIME_MAX)).build();
-    let response = request.call().map_err(|error| format!("cannot be read: {error}"))?;
+    let response = agent.get(url).call().map_err(|error| format!("cannot be read: {error}"))?;
     if response.status() != 200 {
         return Err(format!("answers {}", response.status()));
     }
     let mut body = response.into_body().into_reader().take(CHART_BYTES_MAX + 1);
     let mut magic = [0; 2];
-    if body.read_exact(&mut magic).is_err() || magic != GZIP_MAGIC {
+    if let Err(error) = body.read_exact(&mut magic)
+        && error.kind() != std::io::ErrorKind::UnexpectedEof
+    {
+        return Err(format!("broke off: {error}"));
+    }
+    if magic != GZIP_MAGIC {
         return Err("is no packed chart; is it a page for signing in?".to_owned());
     }
     match Digest::of_reader(magic.chain(body)).map_err(|error| format!("broke off: {error}"))? {

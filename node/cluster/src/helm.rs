@@ -1,0 +1,102 @@
+//! Runs helm with limits on its time, memory and output.
+//!
+//! A chart's templates are a program, so a chart of a few bytes can loop or print without end.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use driftless_format::limit::shown;
+use driftless_format::yaml::INPUT_BYTES_MAX;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::{Child, Command};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum size of helm's heap, in bytes. It is enforced on Linux.
+const MEMORY_BYTES_MAX: u64 = 1 << 30;
+/// Maximum size of the rendered manifests, in bytes.
+const OUTPUT_BYTES_MAX: u64 = INPUT_BYTES_MAX as u64;
+/// Number of bytes that are kept of the start of standard error.
+const STDERR_BYTES_MAX: u64 = 64 << 10;
+/// Helm's exit code for an error that it reports. Go's runtime exits with another one when it is out of memory.
+const REPORTED_ERROR: i32 = 1;
+
+/// The reason why helm gave no result. Its process has ended or was killed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HelmError {
+    /// The program could not be started.
+    #[error("{} does not start: {source}", program.display())]
+    Start {
+        /// The program.
+        program: PathBuf,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// Helm reported an error; this is its standard error.
+    #[error("{0}")]
+    Failed(String),
+    /// Helm crashed; this is the first line of its standard error.
+    #[error("helm crashed, probably at its memory limit of {}: {}", shown(MEMORY_BYTES_MAX), .0)]
+    Crashed(String),
+    /// Helm printed too much.
+    #[error("helm's output exceeds the limit of {}", shown(OUTPUT_BYTES_MAX))]
+    TooMuchOutput,
+    /// Helm took too long.
+    #[error("helm takes more than {} s", TIMEOUT.as_secs())]
+    TimedOut,
+    /// The process could not be read or awaited.
+    #[error("helm cannot be supervised: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// Runs a helm command, and returns its standard output. Dropping the future kills the process.
+pub async fn run(command: std::process::Command) -> Result<Vec<u8>, HelmError> {
+    let program = PathBuf::from(command.get_program());
+    let mut command = Command::from(command);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn().map_err(|source| HelmError::Start { program, source })?;
+    limit_memory(&child);
+    let stdout = child.stdout.take().expect("standard output is piped");
+    let stderr = child.stderr.take().expect("standard error is piped");
+    let finished = async {
+        let (output, errors) = tokio::try_join!(read_output(stdout), read_errors(stderr))?;
+        match child.wait().await?.code() {
+            Some(0) => Ok(output),
+            Some(REPORTED_ERROR) => Err(HelmError::Failed(errors)),
+            _ => Err(HelmError::Crashed(errors.lines().next().unwrap_or_default().to_owned())),
+        }
+    };
+    tokio::time::timeout(TIMEOUT, finished).await.map_err(|_| HelmError::TimedOut)?
+}
+
+async fn read_output(stdout: impl AsyncRead + Unpin) -> Result<Vec<u8>, HelmError> {
+    let mut bytes = vec![];
+    stdout.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut bytes).await?;
+    if bytes.len() as u64 > OUTPUT_BYTES_MAX { Err(HelmError::TooMuchOutput) } else { Ok(bytes) }
+}
+
+/// Keeps the start of standard error, and discards the rest so that helm does not block on the pipe.
+async fn read_errors(mut stderr: impl AsyncRead + Unpin) -> Result<String, HelmError> {
+    let mut bytes = vec![];
+    (&mut stderr).take(STDERR_BYTES_MAX).read_to_end(&mut bytes).await?;
+    tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+/// Lowers `RLIMIT_DATA` of a process that has just started. Doing so between fork and exec would need unsafe code.
+#[cfg(target_os = "linux")]
+fn limit_memory(child: &Child) {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+    let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) else { return };
+    let limit = getrlimit(Resource::Data).current.unwrap_or(u64::MAX).min(MEMORY_BYTES_MAX);
+    if let Err(error) =
+        prlimit(Some(pid), Resource::Data, Rlimit { current: Some(limit), maximum: Some(limit) })
+    {
+        tracing::warn!(%error, "helm runs without a memory limit");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn limit_memory(_: &Child) {}

@@ -1,0 +1,220 @@
+//! Inspects tar archives from untrusted sources: Helm charts and saved container images.
+//!
+//! Nothing is extracted under a name that an archive gives. Sizes are checked against the limits as the headers
+//! declare them, so an oversized member is refused before it is decompressed. A damaged archive is an error.
+
+mod gzip;
+mod members;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+
+use self::gzip::Gunzip;
+use self::members::{Member, scan};
+use crate::limit::{exceeded, shown};
+
+pub use self::gzip::is_gzip;
+pub use self::members::normalized;
+
+/// Maximum size of a chart with its subcharts after decompression, in bytes. Helm has the same limit.
+pub const CHART_BYTES_MAX: u64 = 100 << 20;
+/// Maximum depth of compressed subcharts.
+const SUBCHART_DEPTH_MAX: usize = 16;
+/// Compressed images may expand to this many bytes, plus [`EXPANSION_MAX`] times their compressed size.
+const EXPANSION_BASE_BYTES: u64 = 256 << 20;
+/// Real images compress by a factor of 2 to 5, and a gzip bomb by up to 1,032.
+const EXPANSION_MAX: u64 = 32;
+/// Maximum number of members in an archive of images. A release has at most half as many blobs.
+const MEMBERS_MAX: usize = 131_072;
+/// Maximum length of all paths and link targets in an archive of images, in bytes.
+const PATHS_BYTES_MAX: u64 = 32 << 20;
+
+/// The type of a file, by its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ArchiveType {
+    /// A compressed Helm chart.
+    Chart,
+    /// An OCI image layout, or an archive of `docker save`. It may be compressed.
+    Images,
+    /// Any other archive, or no archive.
+    Other,
+}
+
+/// The offset and the length of each file in an uncompressed archive, by normalized path.
+pub type MemberIndex = BTreeMap<PathBuf, (u64, u64)>;
+
+/// Determines the type of a regular file, and checks that an archive is intact and within the limits of its type.
+///
+/// An archive of the type [`ArchiveType::Other`] has no limit on its size, because no node unpacks it.
+pub fn identify(path: &Path) -> io::Result<ArchiveType> {
+    let file_bytes = path.metadata()?.len();
+    let mut survey = Survey { is_compressed: is_gzip(File::open(path)?)?, file_bytes, ..Survey::default() };
+    if !survey.is_compressed {
+        scan(&mut File::open(path)?, &mut |member, _| survey.add(member))?;
+        return Ok(survey.found());
+    }
+    let mut stream = Gunzip::new(BufReader::new(File::open(path)?));
+    scan(&mut stream, &mut |member, _| survey.add(member))?;
+    let found = survey.found();
+    if found == ArchiveType::Chart {
+        check_chart(&mut File::open(path)?)?;
+    } else {
+        // The checksum of gzip follows the end of the archive.
+        let bytes_max = expansion_bytes_max(file_bytes);
+        if stream.drain(bytes_max)? > bytes_max && found == ArchiveType::Images {
+            return Err(images_too_large(file_bytes));
+        }
+    }
+    Ok(found)
+}
+
+/// Checks that a compressed chart is intact, and that it stays within [`CHART_BYTES_MAX`] with all its subcharts.
+pub fn check_chart(chart: &mut dyn Read) -> io::Result<()> {
+    chart_bytes(chart, CHART_BYTES_MAX, 0).map(drop)
+}
+
+/// Decompresses an archive of images, up to the limit on its expansion.
+pub fn decompress_images(path: &Path, into: &mut impl Write) -> io::Result<()> {
+    let file_bytes = path.metadata()?.len();
+    let bytes_max = expansion_bytes_max(file_bytes);
+    let mut stream = Gunzip::new(BufReader::new(File::open(path)?)).take(bytes_max + 1);
+    if io::copy(&mut stream, into)? > bytes_max { Err(images_too_large(file_bytes)) } else { Ok(()) }
+}
+
+/// Indexes an uncompressed archive of images. Docker saves a repeated layer as a link, which counts as its target.
+pub fn index_images(path: &Path) -> io::Result<MemberIndex> {
+    let (mut index, mut links, mut paths_bytes) = (MemberIndex::new(), vec![], 0);
+    scan(&mut File::open(path)?, &mut |member, _| {
+        refuse_sparse(member)?;
+        paths_bytes += [&member.path]
+            .into_iter()
+            .chain(&member.link)
+            .map(|path| path.as_os_str().len() as u64)
+            .sum::<u64>();
+        if paths_bytes > PATHS_BYTES_MAX {
+            return Err(exceeded(format!("its paths exceed the limit of {}", shown(PATHS_BYTES_MAX))));
+        }
+        match &member.link {
+            Some(target) => links.push((target.clone(), member.path.clone())),
+            None => drop(index.insert(member.path.clone(), (member.offset, member.size))),
+        }
+        check_members(index.len() + links.len())
+    })?;
+    for (target, path) in links {
+        index.extend(index.get(&target).copied().map(|range| (path, range)));
+    }
+    Ok(index)
+}
+
+/// What the members of an archive have shown so far.
+#[derive(Default)]
+struct Survey {
+    is_compressed: bool,
+    file_bytes: u64,
+    members: usize,
+    has_chart: bool,
+    has_layout: bool,
+    has_blobs: bool,
+    has_docker_manifest: bool,
+    has_docker_repositories: bool,
+}
+
+impl Survey {
+    fn add(&mut self, member: &Member) -> io::Result<()> {
+        let path = member.path.as_path();
+        self.members += 1;
+        self.has_chart |= self.is_compressed && path.ends_with("Chart.yaml") && path.iter().count() == 2;
+        self.has_layout |= path == Path::new("oci-layout");
+        self.has_blobs |= path.starts_with("blobs/sha256");
+        self.has_docker_manifest |= path == Path::new("manifest.json");
+        self.has_docker_repositories |= path == Path::new("repositories");
+        // `docker save` writes the blobs before the files that identify a layout.
+        if self.has_blobs || self.found() == ArchiveType::Images {
+            if self.is_compressed && member.end() > expansion_bytes_max(self.file_bytes) {
+                return Err(images_too_large(self.file_bytes));
+            }
+            check_members(self.members)
+        } else if self.has_chart && member.end() > CHART_BYTES_MAX {
+            Err(chart_too_large())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn found(&self) -> ArchiveType {
+        if self.has_layout || (self.has_docker_manifest && self.has_docker_repositories) {
+            ArchiveType::Images
+        } else if self.has_chart {
+            ArchiveType::Chart
+        } else {
+            ArchiveType::Other
+        }
+    }
+}
+
+/// Returns the decompressed size of a chart with its subcharts, or fails once that exceeds `bytes_max`.
+fn chart_bytes(chart: &mut dyn Read, bytes_max: u64, depth: usize) -> io::Result<u64> {
+    if depth > SUBCHART_DEPTH_MAX {
+        return Err(exceeded(format!("its subcharts exceed the limit of {SUBCHART_DEPTH_MAX} levels")));
+    }
+    let mut stream = Gunzip::new(BufReader::new(chart));
+    let mut subcharts_bytes = 0;
+    let is_tar = scan(&mut stream, &mut |member, content| {
+        refuse_sparse(member)?;
+        let left = (bytes_max - subcharts_bytes).checked_sub(member.end()).ok_or_else(chart_too_large)?;
+        if is_subchart(&member.path) {
+            subcharts_bytes += chart_bytes(content, left, depth + 1)?;
+        }
+        Ok(())
+    })?;
+    if !is_tar {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the chart or a subchart is no tar archive"));
+    }
+    let bytes = stream.drain(bytes_max - subcharts_bytes)? + subcharts_bytes;
+    if bytes > bytes_max { Err(chart_too_large()) } else { Ok(bytes) }
+}
+
+/// Returns whether Helm unpacks a member as a subchart: `CHART/charts/NAME.tgz`, also within a subchart's directory.
+fn is_subchart(path: &Path) -> bool {
+    let parts: Vec<_> = path.iter().skip(1).map(|part| part.as_encoded_bytes()).collect();
+    let is_dependency = |pair: &[&[u8]]| matches!(pair, [b"charts", name] if !name.starts_with(b"_") && !name.starts_with(b"."));
+    parts.chunks(2).all(is_dependency) && parts.last().is_some_and(|name| name.ends_with(b".tgz"))
+}
+
+/// Refuses a sparse file, whose content is not one range of the archive and may be of any size.
+fn refuse_sparse(member: &Member) -> io::Result<()> {
+    if member.is_sparse {
+        let message = "it contains a sparse file; create the archive without --sparse";
+        return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+    }
+    Ok(())
+}
+
+fn check_members(members: usize) -> io::Result<()> {
+    if members > MEMBERS_MAX {
+        return Err(exceeded(format!("it exceeds the limit of {MEMBERS_MAX} files")));
+    }
+    Ok(())
+}
+
+fn expansion_bytes_max(file_bytes: u64) -> u64 {
+    EXPANSION_BASE_BYTES + file_bytes.saturating_mul(EXPANSION_MAX)
+}
+
+fn images_too_large(file_bytes: u64) -> io::Error {
+    exceeded(format!(
+        "the images unpack to more than the limit of {} bytes ({} plus {EXPANSION_MAX} times the file's size); \
+         if you trust the file, decompress it with gunzip first",
+        expansion_bytes_max(file_bytes),
+        shown(EXPANSION_BASE_BYTES)
+    ))
+}
+
+fn chart_too_large() -> io::Error {
+    exceeded(format!("the chart unpacks to more than the limit of {}", shown(CHART_BYTES_MAX)))
+}
+
+#[cfg(test)]
+mod tests;
