@@ -5,26 +5,27 @@
 //!
 //! Each connection has a thread that reads and one that writes, and all of them share one thread for the network.
 
+mod pending;
+
 use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use driftless_sync::quic::{client_config, server_config};
-use quinn::{
-    Connection, ConnectionError, Endpoint, EndpointConfig, RecvStream, SendStream, TokioRuntime, VarInt,
-};
+use quinn::{Connection, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, TokioRuntime, VarInt};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{sleep, timeout};
 
+use self::pending::{Eviction, PendingConnections};
 use crate::stream::Until;
 use crate::{Error, Store};
 
@@ -32,7 +33,7 @@ use crate::{Error, Store};
 const PROTOCOL: &[u8] = b"driftless-store/1";
 /// The name in every certificate.
 const NAME: &str = "driftless-store";
-/// Most connections that a server has at a time. It refuses further ones.
+/// Maximum number of authenticated connections of a server. It refuses further ones.
 const CONNECTIONS_MAX: usize = 256;
 /// Time for a connection and its greeting.
 const GREETING: Duration = Duration::from_secs(10);
@@ -46,34 +47,16 @@ impl Store {
         let network = Arc::new(Network::start(address, true)?);
         let address = network.endpoint.local_addr().map_err(failed)?;
         let conversations = Conversations { store: self.clone(), threads: vec![] };
-        let serving =
-            Arc::new(Serving { network: network.clone(), conversations: Mutex::new(Some(conversations)) });
-        let endpoint = network.endpoint.clone();
-        let served = Arc::downgrade(&serving);
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        let accepting = async move {
-            while let Some(incoming) = endpoint.accept().await {
-                let Ok(place) = places.clone().try_acquire_owned() else {
-                    incoming.refuse();
-                    continue;
-                };
-                let served = served.clone();
-                tokio::spawn(async move {
-                    let accepted = async {
-                        let connection = incoming.await?;
-                        let streams = connection.accept_bi().await?;
-                        Ok::<_, ConnectionError>((connection, streams))
-                    };
-                    // A stranger who says nothing keeps no place.
-                    if let Ok(Ok((connection, (writer, reader)))) = timeout(GREETING, accepted).await
-                        && let Some(serving) = served.upgrade()
-                    {
-                        serving.converse(connection, (reader, writer), place);
-                    }
-                });
-            }
-        };
-        network.handle().spawn(accepting);
+        let serving = Arc::new(Serving {
+            network: network.clone(),
+            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            conversations: Mutex::new(Some(conversations)),
+        });
+        network.handle().spawn(accept(
+            network.endpoint.clone(),
+            serving.slots.clone(),
+            Arc::downgrade(&serving),
+        ));
         Ok(Server { address, serving })
     }
 
@@ -100,6 +83,47 @@ impl Store {
         let thread = thread::spawn(move || linking.run(&addresses));
         Ok(Link { is_over, problem, thread: Some(thread), network })
     }
+}
+
+/// Accepts connections until the endpoint closes.
+async fn accept(endpoint: Endpoint, slots: Arc<Semaphore>, serving: Weak<Serving>) {
+    let mut pending = PendingConnections::default();
+    while let Some(incoming) = endpoint.accept().await {
+        if slots.available_permits() == 0 {
+            incoming.refuse();
+        } else if !incoming.remote_address_validated() && pending.needs_validation() {
+            // A failed retry drops the attempt, which refuses it.
+            let _ = incoming.retry();
+        } else {
+            let eviction = pending.add(incoming.remote_address());
+            tokio::spawn(admit(incoming, eviction, serving.clone()));
+        }
+    }
+}
+
+/// Supervises a connection until its client has authenticated, and closes it on eviction or after [`GREETING`].
+async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<Serving>) {
+    let connection = tokio::select! {
+        connected = timeout(GREETING, incoming) => match connected {
+            Ok(Ok(connection)) => connection,
+            _ => return,
+        },
+        _ = &mut eviction => return,
+    };
+    let authenticated = async {
+        let (writer, reader) = connection.accept_bi().await.ok()?;
+        let (on_authenticated, authenticated) = oneshot::channel();
+        serving.upgrade()?.converse(connection.clone(), (reader, writer), on_authenticated);
+        authenticated.await.ok()
+    };
+    let reason: &[u8] = tokio::select! {
+        biased;
+        // After a failed handshake, the connection has been closed already.
+        _ = authenticated => return,
+        _ = eviction => b"too many unauthenticated connections",
+        () = sleep(GREETING) => b"no greeting in time",
+    };
+    connection.close(VarInt::from_u32(0), reason);
 }
 
 /// A store that serves others: see [`Store::serve`]. Dropping it ends all its connections, and waits for that.
@@ -129,6 +153,8 @@ impl Drop for Server {
 /// What a server and its connections share.
 struct Serving {
     network: Arc<Network>,
+    /// One permit for each authenticated connection.
+    slots: Arc<Semaphore>,
     /// `None` once the server ends, so that nothing of it keeps the store open.
     conversations: Mutex<Option<Conversations>>,
 }
@@ -144,23 +170,31 @@ impl Serving {
         self.conversations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows the other store on a thread of its own, which keeps its place until then.
+    /// Follows the other store on a thread of its own, which takes a slot once that store has authenticated.
     fn converse(
         &self,
         connection: Connection,
         streams: (RecvStream, SendStream),
-        place: OwnedSemaphorePermit,
+        on_authenticated: oneshot::Sender<()>,
     ) {
         let mut conversations = self.conversations();
         let Some(Conversations { store, threads }) = &mut *conversations else { return };
         threads.retain(|thread| !thread.is_finished());
         let store = store.clone();
         let network = self.network.clone();
+        let slots = self.slots.clone();
         threads.push(thread::spawn(move || {
-            if let Err(error) = converse(&store, &connection, &network, streams, || ()) {
+            let mut slot = None;
+            let take_slot = || {
+                slot = slots.try_acquire().ok();
+                if slot.is_none() || on_authenticated.send(()).is_err() {
+                    connection.close(VarInt::from_u32(0), b"the store has too many connections");
+                }
+            };
+            if let Err(error) = converse(&store, &connection, &network, streams, take_slot) {
                 tracing::info!(%error, peer = %connection.remote_address(), "an exchange ended");
             }
-            drop(place);
+            drop(slot);
         }));
     }
 }
@@ -296,7 +330,7 @@ fn converse(
     let writer = Blocking { stream: writer, runtime: runtime.clone() };
     let silent = connection.clone();
     let waiting = runtime.spawn(async move {
-        tokio::time::sleep(GREETING).await;
+        sleep(GREETING).await;
         silent.close(VarInt::from_u32(0), b"no greeting in time");
     });
     let outcome = store.exchange_over(reader, writer, Until::Ended, &binding, || {
@@ -401,3 +435,6 @@ impl ServerCertVerifier for AnyCertificate {
         provider().signature_verification_algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -197,7 +197,7 @@ impl Store {
                 }
             };
             let mut frames = vec![];
-            for message in first.into_iter().chain(arrived.try_iter()) {
+            for message in first.into_iter().chain(arrived.try_iter().take(FRAMES_MAX)) {
                 match message {
                     Message::Committed => continue,
                     Message::Frame(frame) => frames.push(frame),
