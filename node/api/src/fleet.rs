@@ -1,5 +1,7 @@
 //! Sites, and their desired and active configurations.
 
+pub(crate) mod damage;
+mod damage_warnings;
 pub(crate) mod listing;
 pub(crate) mod masks;
 pub(crate) mod presence;

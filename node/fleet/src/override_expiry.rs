@@ -41,7 +41,13 @@ impl Expiries {
         let mut expiries = Self::default();
         for document in replica.names(Kind::Override, namespace, &LabelSelector::new()) {
             if site.is_none() || document.owner() == site {
-                expiries.add(replica, document, 0)?;
+                match expiries.add(replica, document.clone(), 0) {
+                    // One damaged override must not keep the overrides of all other sites from expiring.
+                    Err(error @ StoreError::Damaged { key: Some(_), .. }) if site.is_none() => {
+                        tracing::error!(%document, %error, "a damaged override cannot expire");
+                    }
+                    added => added?,
+                }
             }
         }
         Ok(expiries)

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::Uri;
+use axum::response::Response;
 use axum::{Extension, Json};
-use driftless_core::name::Document;
+use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::REGION_LABEL;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -83,7 +84,7 @@ pub(crate) async fn sites(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Value>, StatusError> {
+) -> Result<Response, StatusError> {
     let filter: Filter = request::query(&uri)?;
     let namespace = filter.namespace.as_ref().unwrap_or(&api.local().namespace);
     check_reading_in(&caller, Some(namespace))?;
@@ -110,7 +111,9 @@ pub(crate) async fn sites(
         let page = rows.iter().skip(filter.offset).take(filter.limit.unwrap_or(ROWS_MAX).min(ROWS_MAX));
         let items: Vec<Value> = page.map(|row| row.to_json(&api)).collect();
         let conflicts = listing.conflicted.iter().filter(|name| caller.may_read_document(api.local(), name).is_ok()).count();
-        Json(json!({"total": total, "counts": counts, "matching": rows.len(), "items": items, "conflicts": conflicts}))
+        let page = json!({"total": total, "counts": counts, "matching": rows.len(), "items": items, "conflicts": conflicts});
+        let namespace = filter.namespace.as_ref().unwrap_or(&api.local().namespace);
+        api.warn_of_damage(&caller, Some(namespace), Some(Kind::Site), Json(page))
     })
     .await
 }

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use driftless_core::name::Kind;
 use driftless_core::resolve::{revision, short};
 use serde_json::{Value, json};
 
 use super::masks::MASKED;
-use super::resolved_site::{Resolved, condition};
+use super::resolved_site::{DOCUMENT_DAMAGED, Resolved, condition};
 use crate::Api;
 
 /// Maximum number of paths or sites that a condition names.
@@ -66,6 +67,8 @@ pub(crate) struct Reach {
     failed: u64,
     /// Sites without a session that were last heard 5 seconds ago or earlier. Their reports may be old.
     stale: u64,
+    /// A damaged document, if it leaves open whether some site matches the profile or has applied it.
+    damaged: Option<String>,
     /// Ambiguous paths, and the objects that set them.
     ambiguities: BTreeSet<String>,
     denials: BTreeSet<String>,
@@ -91,6 +94,18 @@ pub(crate) fn reaches(api: &Api, sites: &[Arc<Resolved>], profiles: Vec<String>)
 fn count(reaches: &mut Reaches, site: &Resolved, is_stale: impl FnOnce() -> bool) {
     let outcome = &site.outcome;
     let name = site.facts.document.name();
+    if let Some(first) = outcome.damaged.first() {
+        for (profile, reach) in reaches {
+            let is_matched = outcome.profiles.contains(profile);
+            let is_damaged =
+                outcome.damaged.iter().any(|found| found.kind() == Kind::Profile && found.name() == profile);
+            reach.matched += u64::from(is_matched);
+            if is_matched || is_damaged || outcome.has_unknown_labels() {
+                reach.damaged.get_or_insert_with(|| first.to_string());
+            }
+        }
+        return;
+    }
     let matched: Vec<&String> =
         outcome.profiles.iter().filter(|profile| reaches.contains_key(*profile)).collect();
     // An invalid profile matches no site, and fails every site that it might apply to.
@@ -181,6 +196,7 @@ impl Reach {
             (0, Some(lifecycle @ ("Draft" | "Archived"))) => {
                 condition("Matched", "False", lifecycle, "only what is Published applies to sites")
             }
+            (0, _) if self.damaged.is_some() => condition("Matched", "Unknown", DOCUMENT_DAMAGED, ""),
             (0, _) => {
                 condition("Matched", "False", "NothingMatched", "it applies to no site; why-not says why")
             }
@@ -190,6 +206,11 @@ impl Reach {
 
     fn is_applied(&self) -> Value {
         let sites = format!("{} of {} sites run what they should", self.applied, self.matched);
+        if let Some(document) = self.damaged.as_ref().filter(|_| self.failed == 0) {
+            let message =
+                format!("{sites}; others are unknown, because {document} is damaged in this node's store");
+            return condition("Applied", "Unknown", DOCUMENT_DAMAGED, &message);
+        }
         match (self.matched, self.failed) {
             (0, _) => condition("Applied", "Unknown", "NothingMatched", ""),
             (matched, _) if matched == self.applied => condition("Applied", "True", "Applied", &sites),

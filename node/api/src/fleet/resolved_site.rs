@@ -1,7 +1,9 @@
 //! One site: its desired configuration, and whether it runs that configuration.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::resolve::{Ambiguity, Denied, Inputs, resolve_with_cluster};
 use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::site_reports::{
@@ -12,7 +14,7 @@ use serde_json::{Value, json};
 use super::masks::Mask;
 
 /// Summary of a site's resolution.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) config_hash: String,
     pub(crate) profiles: Vec<String>,
@@ -33,6 +35,8 @@ pub(crate) struct Outcome {
     pub(crate) ambiguous: Vec<Ambiguity>,
     pub(crate) denied: Vec<Denied>,
     pub(crate) masks: Vec<Mask>,
+    /// The damaged documents that the site may depend on. If there are any, its configuration is unknown.
+    pub(crate) damaged: Vec<Document>,
 }
 
 /// A site with its desired configuration.
@@ -68,7 +72,41 @@ impl Outcome {
             masks: Mask::all(inputs),
             profiles: resolution.profiles.into_iter().map(|profile| profile.name).collect(),
             config_hash: resolution.config_hash,
+            damaged: Vec::new(),
         }
+    }
+
+    /// Withdraws a resolution from the readable documents if a damaged document of the namespace could change it.
+    pub(super) fn unless_damaged(
+        self: Arc<Self>,
+        site: &Document,
+        damaged: &BTreeSet<Document>,
+    ) -> Arc<Self> {
+        let may_matter = |document: &&Document| match (document.kind(), document.scope().kind()) {
+            (Kind::Site | Kind::SiteStatus, _) => document.name() == site.name(),
+            (Kind::Override, _) => document.owner().is_none_or(|owner| owner == site.name()),
+            // A site that does not resolve lists no apps.
+            (_, ScopeKind::Catalog { app, .. }) => {
+                self.failed.is_some() || self.apps.iter().any(|own| own == app)
+            }
+            // The selector of a damaged profile is unknown.
+            _ => true,
+        };
+        let damaged: Vec<Document> = damaged.iter().filter(may_matter).cloned().collect();
+        let Some(first) = damaged.first() else { return self };
+        let message =
+            format!("{first} is damaged in this node's store, so the site's configuration is unknown here");
+        let mut unknown =
+            Self { failed: Some((DOCUMENT_DAMAGED.to_owned(), message)), damaged, ..Self::default() };
+        if !unknown.has_unknown_labels() {
+            unknown.profiles.clone_from(&self.profiles);
+        }
+        Arc::new(unknown)
+    }
+
+    /// Returns whether the site's own labels or claims are damaged, so that any selector may match it.
+    pub(crate) fn has_unknown_labels(&self) -> bool {
+        self.damaged.iter().any(|document| matches!(document.kind(), Kind::Site | Kind::SiteStatus))
     }
 }
 
@@ -221,6 +259,9 @@ impl Resolved {
     /// Returns the condition `Applied`: whether the site runs its desired configuration, and if not, the
     /// reason.
     pub(crate) fn applied(&self) -> Value {
+        if let Some(unknown) = self.unknown_by_damage("Applied") {
+            return unknown;
+        }
         if let (Some(false) | None, Some(refusal)) = (self.is_applied(), self.refusal()) {
             return refusal;
         }
@@ -238,16 +279,24 @@ impl Resolved {
     }
 
     pub(super) fn resolves(&self) -> Value {
-        match &self.outcome.failed {
+        self.unknown_by_damage("Resolved").unwrap_or_else(|| match &self.outcome.failed {
             None => condition("Resolved", "True", "Resolved", ""),
             Some((reason, message)) => condition("Resolved", "False", reason, message),
-        }
+        })
+    }
+
+    fn unknown_by_damage(&self, kind: &str) -> Option<Value> {
+        let (reason, message) = self.outcome.failed.as_ref().filter(|_| !self.outcome.damaged.is_empty())?;
+        Some(condition(kind, "Unknown", reason, message))
     }
 }
 
 pub(crate) fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
     json!({"type": kind, "status": status, "reason": reason, "message": message})
 }
+
+/// Reason of a condition that is unknown, and of a rollout that waits, because a document is damaged.
+pub(super) const DOCUMENT_DAMAGED: &str = "DocumentDamaged";
 
 /// States of the content at a site, worst first.
 pub(crate) const CONTENT_STATES: [&str; 5] = ["Invalid", "NoRoom", "Waiting", PREFETCHING, "Complete"];

@@ -18,9 +18,10 @@ use driftless_fleet::inputs::{NamespaceInputs, site_of};
 use tokio::sync::Mutex as Turn;
 
 use self::update::Update;
+use super::damage::DamagedDocuments;
 use super::resolved_site::Resolved;
-use super::sites::every_fact_and;
 use crate::Api;
+use crate::documents::DOCUMENTS_PER_READ;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 
@@ -34,7 +35,10 @@ pub(crate) type EverySite = Arc<BTreeMap<Document, Arc<Resolved>>>;
 
 /// Resolved sites, by namespace.
 #[derive(Default)]
-pub(crate) struct Sites(Mutex<BTreeMap<String, Arc<Turn<Known>>>>);
+pub(crate) struct Sites {
+    by_namespace: Mutex<BTreeMap<String, Arc<Turn<Known>>>>,
+    pub(super) damaged: DamagedDocuments,
+}
 
 /// The resolved sites of one namespace.
 #[derive(Default)]
@@ -49,6 +53,10 @@ struct Known {
     by_profile: BTreeMap<String, BTreeSet<Document>>,
     /// The sites that do not resolve. Profiles may apply to them that they do not list.
     failed: BTreeSet<Document>,
+    /// The damaged documents of the namespace.
+    damaged: BTreeSet<Document>,
+    /// The value of [`Api::count_repairs`] when the sites were read.
+    repairs: u64,
 }
 
 /// Returns every site of a namespace with its desired configuration. Costs only the changes since the last
@@ -58,7 +66,22 @@ pub(crate) async fn every_site(api: &Api, namespace: &str) -> Result<EverySite, 
     read_known(api, namespace, durable, |known| Arc::clone(&known.sites)).await
 }
 
-/// Returns the sites that any of these profiles applies to, or makes fail, as of a log position or a later one.
+/// Returns the objects that the present sites of a namespace need, without the damaged ones, and the names of those.
+pub(super) fn readable_inputs(
+    api: &Api,
+    held: &Held,
+    namespace: &str,
+) -> Result<(Arc<NamespaceInputs>, BTreeSet<Document>), StoreError> {
+    if api.local().site.is_some() {
+        match api.inputs_of_sites(held, namespace) {
+            Err(StoreError::Damaged { key: Some(_), .. }) => {}
+            read => return read.map(|inputs| (inputs, BTreeSet::new())),
+        }
+    }
+    api.model().readable_objects(held, namespace)
+}
+
+/// Returns the sites that any of these profiles applies to, may apply to, or makes fail, as of a log position or a later one.
 pub(crate) async fn sites_of(
     api: &Api,
     namespace: &str,
@@ -66,7 +89,9 @@ pub(crate) async fn sites_of(
     profiles: &[String],
 ) -> Result<Vec<Arc<Resolved>>, StatusError> {
     let read = |known: &Known| {
-        let sites: BTreeSet<&Document> = known.reached_by(profiles.iter().map(String::as_str)).collect();
+        let unknown = known.failed.iter().filter(|_| !known.damaged.is_empty());
+        let sites: BTreeSet<&Document> =
+            known.reached_by(profiles.iter().map(String::as_str)).chain(unknown).collect();
         sites.into_iter().filter_map(|site| known.sites.get(site).cloned()).collect()
     };
     read_known(api, namespace, position, read).await
@@ -113,7 +138,11 @@ async fn read_known<T>(
     read: impl FnOnce(&Known) -> T,
 ) -> Result<T, StatusError> {
     let turn = api.0.sites.every.of(namespace);
+    let repairs = api.count_repairs().await?;
     let mut known = turn.lock().await;
+    if known.repairs < repairs {
+        *known = Known { repairs, ..Known::default() };
+    }
     if known.position < Some(position) {
         match api.local().site {
             None => known.catch_up(api, namespace).await?,
@@ -125,7 +154,7 @@ async fn read_known<T>(
 
 impl Sites {
     fn of(&self, namespace: &str) -> Arc<Turn<Known>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.by_namespace.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= NAMESPACES_MAX && !all.contains_key(namespace) {
             all.clear();
         }
@@ -142,7 +171,7 @@ impl Known {
                 api.read_briefly(move |held| own.passes_over_changes(held).then(|| held.position())).await?;
         }
         if self.position.is_none() {
-            *self = Self::default();
+            *self = Self { repairs: self.repairs, ..Self::default() };
             self.catch_up(api, namespace).await?;
             self.desired = None;
         }
@@ -156,18 +185,39 @@ impl Known {
         let is_first = self.desired.is_none();
         if is_first && api.local().site.is_none() {
             // The first reading of all objects is too long for this thread.
-            api.desired(namespace).await?;
+            let (own, of) = (own.clone(), of.clone());
+            api.read(move |held| readable_inputs(&own, held, &of)).await?.map_err(StatusError::internal)?;
         }
         let read = move |held: &Held| {
             let changed = follower.look(held).documents.map(|changed| {
                 let changed = changed.filter(|document| document.namespace() == of);
                 changed.filter_map(site_of).collect::<BTreeSet<Document>>()
             });
-            Ok::<_, StoreError>((follower, changed, own.inputs_of_sites(held, &of)?))
+            let inputs = readable_inputs(&own, held, &of)?;
+            Ok::<_, StoreError>((
+                follower,
+                changed,
+                inputs,
+                own.model().readable_sites(held, &of, DOCUMENTS_PER_READ)?,
+            ))
         };
+        let (follower, mut changed, (desired, mut damaged), mut sites) =
+            api.read_briefly(read).await?.map_err(StatusError::internal)?;
         // The sites are at least as new as the changes. The follower lists newer changes again.
-        let (facts, read) = every_fact_and(api, namespace, read).await?;
-        let (follower, changed, desired) = read.map_err(StatusError::internal)?;
+        let facts = loop {
+            if let Some((facts, damaged_sites)) = sites {
+                damaged.extend(damaged_sites);
+                break facts;
+            }
+            let (own, of) = (api.clone(), namespace.to_owned());
+            let read = api.read(move |held| own.model().readable_sites(held, &of, DOCUMENTS_PER_READ));
+            sites = read.await?.map_err(StatusError::internal)?;
+        };
+        if damaged != self.damaged {
+            damaged.iter().for_each(|document| api.damaged().note(document));
+            *self = Self { damaged, repairs: self.repairs, ..Self::default() };
+            changed = None;
+        }
         let update = Update::new(self, Arc::clone(&desired), facts, changed);
         let own = api.clone();
         let news = match update.sites() {

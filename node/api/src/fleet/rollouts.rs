@@ -12,7 +12,7 @@ use driftless_core::resolve::moves::Rank;
 use driftless_fleet::hubs;
 use driftless_fleet::rollout::{Progress, Rollout, Site, Wait};
 
-use super::resolved_sites::every_site;
+use super::resolved_sites::{every_site, readable_inputs};
 use crate::Api;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
@@ -41,20 +41,26 @@ pub(super) async fn linked_hubs(api: &Api) -> Result<BTreeSet<String>, StatusErr
 
 /// Runs a function on the sites of a rollout's namespace, by rank. Sites that never reported run nothing, and are
 /// left out.
+///
+/// So are the sites that the rollout may affect, but whose state is unknown because a document is damaged. The function
+/// then also gets such a document.
 async fn with_sites<T: Send + 'static>(
     api: &Api,
     rollout: &Arc<Rollout>,
-    act: impl FnOnce(&Rollout, &[Site<'_>]) -> T + Send + 'static,
+    act: impl FnOnce(&Rollout, &[Site<'_>], Option<&Document>) -> T + Send + 'static,
 ) -> Result<T, StatusError> {
     let Some(moving) = rollout.subject.as_ref().map(|subject| subject.document.clone()) else {
-        return Ok(act(rollout, &[]));
+        return Ok(act(rollout, &[], None));
     };
-    let inputs = api.desired(moving.namespace()).await?;
+    let (own, namespace) = (api.clone(), moving.namespace().to_owned());
+    let read = api.read(move |held| readable_inputs(&own, held, &namespace));
+    let (inputs, _) = read.await?.map_err(StatusError::internal)?;
     let every = every_site(api, moving.namespace()).await?;
     let api = api.clone();
     let rollout = Arc::clone(rollout);
     blocking(move || {
         let reaches: Vec<Reach<'_>> = inputs.specs(&moving).map(Reach::of_profile).collect();
+        let mut damaged = None;
         let sites = every.iter().filter_map(|(name, site)| {
             let outcome = &site.outcome;
             let subject = site.facts.subject();
@@ -70,6 +76,16 @@ async fn with_sites<T: Send + 'static>(
                     .any(|(app, channel)| app == moving.name() && channel == rollout.programme.slot()),
                 _ => reaches.iter().any(|reach| reach.includes(&subject)),
             };
+            if let Some(document) = outcome.damaged.first() {
+                let may_be_affected = is_affected
+                    || moving.kind() == Kind::App
+                    || outcome.has_unknown_labels()
+                    || outcome.damaged.contains(&moving);
+                if may_be_affected || rollout.programme.needs_every_site() {
+                    damaged.get_or_insert(document);
+                }
+                return None;
+            }
             let desired = outcome.failed.as_ref().map_or(Ok(&*outcome.config_hash), |(_, why)| Err(&**why));
             Some(Site {
                 progress: Progress::of(&site.facts.report.as_deref()?["status"], desired)?,
@@ -82,7 +98,7 @@ async fn with_sites<T: Send + 'static>(
         });
         let mut sites: Vec<Site<'_>> = sites.collect();
         sites.sort_by_key(|site| site.rank);
-        act(&rollout, &sites)
+        act(&rollout, &sites, damaged)
     })
     .await
 }

@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, State};
 use axum::http::Uri;
+use axum::response::Response;
 use axum::{Extension, Json};
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
@@ -9,7 +10,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::presence::ShownPresence;
-use super::site_status::{resolved, status};
+use super::site_status::status;
+use super::sites::some_sites;
 use crate::access::check_reading_site;
 use crate::documents::{document, views};
 use crate::http::request;
@@ -30,11 +32,11 @@ pub(crate) async fn site(
     Extension(caller): Extension<Caller>,
     Path((namespace, name)): Path<(String, String)>,
     uri: Uri,
-) -> Result<Json<Value>, StatusError> {
+) -> Result<Response, StatusError> {
     let Question { offset } = request::query(&uri)?;
     let document = document(&api, "Site", Some(&namespace), &name)?;
     check_reading_site(&api, &caller, &document)?;
-    let found = resolved(&api, &namespace, views(&api, vec![document.clone()]).await?).await?.pop();
+    let found = some_sites(&api, &namespace, views(&api, vec![document.clone()]).await?).await?.pop();
     let site = found.ok_or_else(|| StatusError::not_found(named(&document)))?;
     let own = document.clone();
     let owned = api.read(move |held| {
@@ -42,7 +44,7 @@ pub(crate) async fn site(
             .map(|kind| held.names_with_prefix(kind, own.namespace(), &format!("{}.", own.name())))
     });
     let [machines, reports] = owned.await?;
-    let reports = views(&api, reports.into_iter().take(PAGE).collect()).await?;
+    let reports = api.undamaged_views(reports.into_iter().take(PAGE).collect()).await?;
     let drift: Vec<&Value> = reports
         .iter()
         .filter_map(|report| report.resource["spec"]["items"].as_array())
@@ -51,10 +53,10 @@ pub(crate) async fn site(
         .collect();
     let overrides =
         site.outcome.overrides.iter().filter_map(|name| Document::new(Kind::Override, &namespace, name).ok());
-    let overrides = views(&api, overrides.collect()).await?;
-    let page = views(&api, machines.iter().skip(offset).take(PAGE).cloned().collect()).await?;
+    let overrides = api.undamaged_views(overrides.collect()).await?;
+    let page = api.undamaged_views(machines.iter().skip(offset).take(PAGE).cloned().collect()).await?;
     let links = api.backend().links(document.scope()).await?;
-    Ok(Json(json!({
+    let details = Json(json!({
         "name": name,
         "labels": site.facts.resource["metadata"]["labels"],
         "spec": site.facts.resource["spec"],
@@ -64,7 +66,8 @@ pub(crate) async fn site(
         "drift": drift,
         "machines": page.iter().map(machine).collect::<Value>(),
         "machinesTotal": machines.len(),
-    })))
+    }));
+    Ok(api.warn_of_damage(&caller, Some(&namespace), None, details))
 }
 
 fn exception(view: &View) -> Value {

@@ -1,8 +1,17 @@
-//! The sites of a namespace with their own reports, read in turns of the replica's owner.
+//! The sites of a namespace with their own reports, read in turns of the replica's owner, and their resolution.
 
+use std::sync::Arc;
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::View;
 use driftless_fleet::held::Held;
 pub(crate) use driftless_fleet::inputs::SitesFacts;
+use serde_json::Value;
 
+use super::presence::ShownPresence;
+use super::resolved_site::Resolved;
+use super::resolved_sites::every_site;
+use super::site_status::{resolved, status, statuses_once};
 use crate::Api;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::http::status_error::StatusError;
@@ -38,4 +47,44 @@ pub(crate) async fn every_fact(api: &Api, namespace: &str) -> Result<SitesFacts,
             return Ok(sites);
         }
     }
+}
+
+/// Resolves some sites of a namespace, also while documents of it are damaged.
+pub(crate) async fn some_sites(
+    api: &Api,
+    namespace: &str,
+    sites: Vec<View>,
+) -> Result<Vec<Arc<Resolved>>, StatusError> {
+    let names: Vec<Document> = sites.iter().map(|site| site.document.clone()).collect();
+    // Resolving only these sites is cheaper, but fails at a damaged document. Any other failure recurs below.
+    if !has_damage(api, namespace)
+        && let Ok(sites) = resolved(api, namespace, sites).await
+    {
+        return Ok(sites);
+    }
+    let every = every_site(api, namespace).await?;
+    Ok(names.iter().filter_map(|site| every.get(site).cloned()).collect())
+}
+
+/// Computes statuses as [`statuses_once`] does, also while documents are damaged.
+pub(crate) async fn statuses_of_page(api: &Api, views: &[View]) -> Result<Vec<Option<Value>>, StatusError> {
+    let mut statuses = Vec::with_capacity(views.len());
+    for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()) {
+        let first = &views[0].document;
+        if (first.kind() != Kind::Site || !has_damage(api, first.namespace()))
+            && let Ok(computed) = statuses_once(api, views).await
+        {
+            statuses.extend(computed);
+            continue;
+        }
+        let every = every_site(api, first.namespace()).await?;
+        statuses.extend(views.iter().map(|view| {
+            Some(status(api, every.get(&view.document)?, &ShownPresence::now(api, &view.document)))
+        }));
+    }
+    Ok(statuses)
+}
+
+fn has_damage(api: &Api, namespace: &str) -> bool {
+    api.damaged().all().iter().any(|document| document.namespace() == namespace)
 }

@@ -14,7 +14,8 @@ use super::presence::ShownPresence;
 use super::profile_status::{Published, reaches};
 use super::resolved_site::Resolved;
 use super::resolved_sites::{FEW_SITES, every_site, sites_of};
-use super::site_status::{resolved, status};
+use super::site_status::status;
+use super::sites::some_sites;
 use crate::Api;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
@@ -67,7 +68,7 @@ impl Statuses {
             match kind {
                 Kind::Site => {
                     let known = self.sites.entry(namespace.to_owned()).or_default();
-                    for resolved in resolved(api, namespace, views).await? {
+                    for resolved in some_sites(api, namespace, views).await? {
                         let site = &resolved.facts.document;
                         let shown = ShownPresence::now(api, site);
                         found.push((site.clone(), status(api, &resolved, &shown)));

@@ -9,6 +9,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Precondition, Write};
@@ -17,9 +18,9 @@ use serde_json::{Value, json};
 
 use super::provenance::conflict_json;
 use crate::access::{check_reading_in, check_reading_site};
-use crate::documents::{document, views};
+use crate::documents::document;
 use crate::fleet::masks::Mask;
-use crate::fleet::site_status::resolved;
+use crate::fleet::sites::some_sites;
 use crate::http::request;
 use crate::http::status_error::{StatusError, named};
 use crate::kubernetes::resource_version::LAST_APPLIED;
@@ -45,13 +46,14 @@ pub(crate) async fn list(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Value>, StatusError> {
+) -> Result<Response, StatusError> {
     let query: ConflictsQuery = request::query(&uri)?;
     check_reading_in(&caller, query.namespace.as_deref())?;
     let after = query.continued.as_deref().map(place).transpose()?;
     let may_have_masks =
         after.is_none() && query.kind.as_deref().is_none_or(|kind| kind == Kind::Override.name());
     let (local, reader) = (api.local().clone(), caller.clone());
+    let (own, namespace) = (api.clone(), query.namespace.clone());
     let wanted = move |document: &Document| {
         let is =
             |wanted: &Option<String>, found: &str| wanted.as_deref().is_none_or(|wanted| wanted == found);
@@ -76,7 +78,7 @@ pub(crate) async fn list(
             let is_more = documents.len() > DOCUMENTS_MAX;
             let next = documents.get(DOCUMENTS_MAX - 1).filter(|_| is_more).map(token);
             let items = documents.into_iter().take(DOCUMENTS_MAX).map(|document| {
-                let state = held.attributed_state(&document)?;
+                let state = own.damaged().skip(&document, held.attributed_state(&document))?.flatten();
                 Ok(state.and_then(|state| document_json(&document, &state)))
             });
             let items: Result<Vec<Option<Value>>, driftless_core::store::StoreError> = items.collect();
@@ -89,7 +91,7 @@ pub(crate) async fn list(
     if !masked.is_empty() {
         answer["masked"] = json!(masked);
     }
-    Ok(Json(answer))
+    Ok(api.warn_of_damage(&reader, namespace.as_deref(), None, Json(answer)))
 }
 
 /// Lists the masks of those local overrides that `is_wanted` accepts.
@@ -102,7 +104,7 @@ async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<V
     }
     let mut rows = vec![];
     for (namespace, sites) in sites {
-        for site in resolved(api, namespace, views(api, sites).await?).await? {
+        for site in some_sites(api, namespace, api.undamaged_views(sites).await?).await? {
             let name = site.facts.document.name();
             rows.extend(site.outcome.masks.iter().map(|Mask { path, local, hidden, object }| {
                 json!({"namespace": namespace, "site": name, "path": path, "local": local, "hidden": hidden, "object": object})

@@ -68,6 +68,12 @@ pub(crate) async fn named_ones(
         feed.catch_up(&api, Need::Documents).await?;
         feeds.insert(kind, feed);
     }
+    // A client would take a damaged resource for a missing one, and plan to create it.
+    let damaged = api.damaged().all();
+    if named_well.iter().any(|document| damaged.contains(document)) {
+        api.refuse_damaged(named_well.into_iter().filter(|document| damaged.contains(document)).collect())
+            .await?;
+    }
     let resource = |document: &Option<Document>| {
         let document = document.as_ref()?;
         let feed = &feeds[&document.kind()];

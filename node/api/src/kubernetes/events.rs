@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep_until};
 use self::derived::{Source, of_document, of_site};
 use super::selector::{FieldSelector, LabelSelector, SelectorError};
 use crate::access::check_reading_in;
-use crate::documents::{DOCUMENTS_PER_READ, views};
+use crate::documents::DOCUMENTS_PER_READ;
 use crate::fleet::resolved_sites::every_site;
-use crate::fleet::site_status::resolved;
+use crate::fleet::sites::some_sites;
 use crate::history::changes::waiter;
 use crate::http::request::{self, ListQuery, is_true};
 use crate::http::server::Stop;
@@ -125,12 +125,12 @@ async fn answer(
     }
     let (position, events) = selection.events(&api).await?;
     let metadata = json!({"resourceVersion": api.versions().format(position)});
-    Ok(Json(if as_table {
+    let list = Json(if as_table {
         table(&events, metadata, api.now_ms())
     } else {
         json!({"kind": "EventList", "apiVersion": "v1", "metadata": metadata, "items": events})
-    })
-    .into_response())
+    });
+    Ok(api.warn_of_damage(&selection.caller, selection.namespace.as_deref(), None, list))
 }
 
 /// The events that a client asks for.
@@ -159,9 +159,15 @@ impl Selection {
         let source = Source { node: api.local().node.clone(), version: api.versions().format(position) };
         let mut events = Vec::new();
         for documents in documents.chunks(DOCUMENTS_PER_READ) {
-            let documents = documents.to_vec();
+            let (own, documents) = (api.clone(), documents.to_vec());
             let read = api.read(move |held| {
-                let state = |document: Document| Ok(held.state(&document)?.map(|state| (document, state)));
+                let state = |document: Document| {
+                    Ok(own
+                        .damaged()
+                        .skip(&document, held.get(&document).and_then(|_| held.state(&document)))?
+                        .flatten()
+                        .map(|state| (document, state)))
+                };
                 documents
                     .into_iter()
                     .map(state)
@@ -222,9 +228,9 @@ impl Selection {
         let mut sites = Vec::new();
         if self.named().is_some() {
             let named = documents.iter().filter(|document| document.kind() == Kind::Site).cloned();
-            for site in views(api, named.collect()).await? {
+            for site in api.undamaged_views(named.collect()).await? {
                 let namespace = site.document.namespace().to_owned();
-                sites.extend(resolved(api, &namespace, vec![site]).await?);
+                sites.extend(some_sites(api, &namespace, vec![site]).await?);
             }
         } else {
             let namespace = self.namespace.clone();

@@ -13,7 +13,7 @@ pub(crate) mod source;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use driftless_core::name::Document;
@@ -49,6 +49,8 @@ pub(crate) struct Feed {
     /// Readers take turns at bringing the feed up to date.
     source: Turn<Source>,
     reached: Mutex<Reached>,
+    /// The value of [`Api::count_repairs`] up to which the feed shows repaired documents.
+    repairs: AtomicU64,
     /// Wakes watches after an update with changes.
     news: signal::Sender<u64>,
     /// Whether a client has asked to watch it.
@@ -183,6 +185,7 @@ impl Feed {
             changes: RwLock::new(Changes::new(numbers, position)),
             source: Turn::default(),
             reached: Mutex::default(),
+            repairs: AtomicU64::new(0),
             news: signal::Sender::new(0),
             is_watched: AtomicBool::new(false),
         }
@@ -219,22 +222,28 @@ impl Feed {
         api: &Api,
         need: Need,
     ) -> Result<Option<Instant>, StatusError> {
+        let repairs = api.count_repairs().await?;
+        let is_repaired = self.repairs.load(Ordering::Acquire) < repairs;
         let durable = *api.backend().positions().borrow();
         let reached = self.reached();
         let is_of_documents = matches!(need, Need::Written | Need::Documents);
         let position = if is_of_documents { reached.documents } else { reached.statuses };
         let is_recent = need == Need::Written || reached.next_look.is_none_or(|at| Instant::now() < at);
-        if position >= Some(durable) && is_recent && !matches!(need, Need::Site(_)) {
+        if position >= Some(durable) && is_recent && !is_repaired && !matches!(need, Need::Site(_)) {
             return Ok(reached.next_look);
         }
         let (feed, api) = (Arc::clone(self), api.clone());
         let update = async move {
             let mut turn = feed.source.lock().await;
-            // After a failure, the next reader compares all objects.
+            // After a failure or a repair, the next reader compares all objects.
             let mut source = std::mem::take(&mut *turn);
+            if feed.repairs.load(Ordering::Acquire) < repairs {
+                source = Source::default();
+            }
             let reached = source.catch_up(&api, &feed, need, durable).await?;
             *turn = source;
             *feed.reached.lock().unwrap_or_else(PoisonError::into_inner) = reached;
+            feed.repairs.fetch_max(repairs, Ordering::Release);
             feed.tell_watches();
             Ok(reached.next_look)
         };
@@ -249,6 +258,9 @@ impl Feed {
     ) -> Result<Option<Arc<Object>>, StatusError> {
         let name = Name::of(document);
         let object = || self.changes().object(&name).cloned();
+        if self.repairs.load(Ordering::Acquire) < api.count_repairs().await? {
+            self.catch_up(api, Need::Statuses).await?;
+        }
         let durable = *api.backend().positions().borrow();
         let reached = self.reached();
         if reached.statuses >= Some(durable) && reached.next_look.is_none_or(|at| Instant::now() < at) {

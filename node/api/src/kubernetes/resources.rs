@@ -37,16 +37,18 @@ pub(crate) async fn list(
     let query: ListQuery = request::query(&uri)?;
     lists::check_options(&query)?;
     let target = path.target()?;
-    let filter = Filter::new(&api, caller, &target, &query)?;
+    let filter = Filter::new(&api, caller.clone(), &target, &query)?;
     let wants_table = request::wants_table(&headers);
     if let Some(at_ms) = as_of::moment_of(&api, query.at.as_deref()).await? {
         return list_past(&api, &target, &filter, &query, at_ms, wants_table).await;
     }
     let feed = api.feed(Subject::Documents(target.served.kind));
-    if is_true(query.watch.as_deref()) {
-        return watch::watch(api, feed, filter, &query, wants_table, stop.map(|Extension(stop)| stop)).await;
-    }
-    lists::list(&api, feed, &filter, &query, wants_table).await
+    let answer = if is_true(query.watch.as_deref()) {
+        watch::watch(api.clone(), feed, filter, &query, wants_table, stop.map(|Extension(stop)| stop)).await?
+    } else {
+        lists::list(&api, feed, &filter, &query, wants_table).await?
+    };
+    Ok(api.warn_of_damage(&caller, target.namespace.as_deref(), Some(target.served.kind), answer))
 }
 
 fn list_json(kind: Kind, metadata: Value, items: Vec<Value>) -> Value {
@@ -94,10 +96,11 @@ pub(crate) async fn read(
     };
     let Some(object) = object else {
         // The feed also lacks a damaged document, which must not count as deleted.
-        api.read(move |held| held.get(&document)).await?.map_err(StatusError::internal)?;
+        api.refuse_damaged(vec![document]).await?;
         return Err(StatusError::not_found(target.named(&name)));
     };
-    Ok(lists::one(&api, &feed, &object, &query, request::wants_table(&headers)))
+    let answer = lists::one(&api, &feed, &object, &query, request::wants_table(&headers));
+    Ok(api.warn_of_damage(&caller, target.namespace.as_deref(), Some(document.kind()), answer))
 }
 
 /// Answers with a list as of a past time.

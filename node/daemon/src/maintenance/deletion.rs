@@ -82,8 +82,11 @@ impl Marks {
         let mut due = vec![];
         for _ in 0..DOCUMENTS_PER_LOOK {
             let Some(document) = self.open.pop_first() else { break };
-            if replica.get(&document)?.is_some_and(|view| is_due(&view.resource)) {
-                due.push(document);
+            match replica.get(&document) {
+                Err(error @ StoreError::Damaged { key: Some(_), .. }) => {
+                    tracing::error!(%document, %error, "the node cannot tell whether a damaged document is to be deleted");
+                }
+                view => due.extend(view?.filter(|view| is_due(&view.resource)).map(|_| document)),
             }
         }
         Ok(due)

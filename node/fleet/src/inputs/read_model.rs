@@ -5,15 +5,19 @@
 //!
 //! Readers derive more from the model, such as resolved sites. Each has a [`Follower`] of its own, and learns
 //! from it which part of the model changed.
+//!
+//! A document can be damaged in the store. [`ReadModel::of`] and [`ReadModel::sites`] then fail, which suits callers
+//! that write or delete. Their `readable_` variants return the rest, and name the damaged documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::Replica;
+use driftless_core::replica::{Replica, View};
 use driftless_core::store::StoreError;
+use serde_json::json;
 
-use super::{NamespaceInputs, Object, Pins, SiteFacts, archive};
+use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
 use crate::follower::Follower;
 
 /// Maximum number of namespaces that a model holds; it then starts over. A node has fewer requests at a time, so
@@ -39,6 +43,14 @@ struct Part<T> {
     known: Arc<T>,
     /// Documents that changed since the model read them.
     outdated: BTreeSet<Document>,
+    /// Documents that were damaged when the model read them.
+    damaged: BTreeSet<Document>,
+}
+
+impl<T> Part<T> {
+    fn new(known: T, outdated: impl IntoIterator<Item = Document>) -> Self {
+        Self { known: Arc::new(known), outdated: outdated.into_iter().collect(), damaged: BTreeSet::new() }
+    }
 }
 
 impl ReadModel {
@@ -48,20 +60,50 @@ impl ReadModel {
     /// Costs a read of each object that changed since the last call. Returns the earlier allocation if none
     /// did.
     pub fn of(&mut self, replica: &Replica, namespace: &str) -> Result<Arc<NamespaceInputs>, StoreError> {
+        let (inputs, damaged) = self.readable_objects(replica, namespace)?;
+        if damaged.is_empty() {
+            return Ok(inputs);
+        }
+        damaged.iter().try_for_each(|document| self.check_readable(replica, document))?;
+        // They have been repaired.
+        self.objects.remove(namespace);
+        NamespaceInputs::collect(replica, namespace, &mut self.pins).map(Arc::new)
+    }
+
+    /// Returns the objects as [`ReadModel::of`] does, without the damaged ones, and the names of those.
+    ///
+    /// A damaged object is not read again until it changes.
+    pub fn readable_objects(
+        &mut self,
+        replica: &Replica,
+        namespace: &str,
+    ) -> Result<(Arc<NamespaceInputs>, BTreeSet<Document>), StoreError> {
         self.follow(replica);
         // After a failure, the next request collects all objects.
-        let known = match self.objects.remove(namespace) {
-            None => Arc::new(NamespaceInputs::collect(replica, namespace, &mut self.pins)?),
-            Some(Part { mut known, outdated }) => {
-                for document in outdated {
-                    take_up(&mut known, replica, &document, &mut self.pins)?;
+        let mut part = match self.objects.remove(namespace) {
+            Some(part) => part,
+            None => match unless_damaged(NamespaceInputs::collect(replica, namespace, &mut self.pins))? {
+                Some(inputs) => Part::new(inputs, []),
+                None => {
+                    let catalog = [Kind::App, Kind::Release]
+                        .map(|kind| replica.names(kind, Some(namespace), &BTreeMap::new()));
+                    Part::new(
+                        NamespaceInputs::nothing(namespace),
+                        deciding(replica, namespace).chain(catalog.concat()),
+                    )
                 }
-                known
-            }
+            },
         };
-        let part = Part { known: Arc::clone(&known), outdated: BTreeSet::new() };
+        for document in std::mem::take(&mut part.outdated) {
+            part.damaged.remove(&document);
+            if unless_damaged(take_up(&mut part.known, replica, &document, &mut self.pins))?.is_none() {
+                Arc::make_mut(&mut part.known).put(&document, None);
+                part.damaged.insert(document);
+            }
+        }
+        let found = (Arc::clone(&part.known), part.damaged.clone());
         self.objects.insert(namespace.to_owned(), part);
-        Ok(known)
+        Ok(found)
     }
 
     /// Returns the sites of a namespace, or `None` if the model has to read more of them in further calls.
@@ -75,13 +117,32 @@ impl ReadModel {
         namespace: &str,
         limit: usize,
     ) -> Result<Option<SitesFacts>, StoreError> {
+        let Some((sites, damaged)) = self.readable_sites(replica, namespace, limit)? else { return Ok(None) };
+        if damaged.is_empty() {
+            return Ok(Some(sites));
+        }
+        damaged.iter().try_for_each(|document| self.check_readable(replica, document))?;
+        // They have been repaired.
+        self.sites.remove(namespace);
+        Ok(None)
+    }
+
+    /// Returns the sites as [`ReadModel::sites`] does, and the names of the damaged `Site` and `SiteStatus` documents.
+    ///
+    /// A site whose `Site` is damaged has only its name, and one whose `SiteStatus` is damaged has no report. The
+    /// caller must not present their resolution as the site's configuration.
+    pub fn readable_sites(
+        &mut self,
+        replica: &Replica,
+        namespace: &str,
+        limit: usize,
+    ) -> Result<Option<(SitesFacts, BTreeSet<Document>)>, StoreError> {
         self.follow(replica);
-        let Part { known, outdated } = self.sites.entry(namespace.to_owned()).or_insert_with(|| {
-            let every = replica.names(Kind::Site, Some(namespace), &BTreeMap::new());
-            Part { known: Arc::default(), outdated: every.into_iter().collect() }
+        let Part { known, outdated, damaged } = self.sites.entry(namespace.to_owned()).or_insert_with(|| {
+            Part::new(BTreeMap::new(), replica.names(Kind::Site, Some(namespace), &BTreeMap::new()))
         });
         for site in outdated.iter().take(limit).cloned().collect::<Vec<_>>() {
-            let facts = SiteFacts::collect(replica, &site)?;
+            let facts = read_site(replica, &site, damaged)?;
             outdated.remove(&site);
             let known = Arc::make_mut(known);
             match facts {
@@ -89,7 +150,22 @@ impl ReadModel {
                 None => drop(known.remove(&site)),
             }
         }
-        Ok(outdated.is_empty().then(|| Arc::clone(known)))
+        Ok(outdated.is_empty().then(|| (Arc::clone(known), damaged.clone())))
+    }
+
+    /// Returns whether a document can be read, including the revisions that a profile pins.
+    pub fn is_readable(&mut self, replica: &Replica, document: &Document) -> Result<bool, StoreError> {
+        Ok(unless_damaged(self.check_readable(replica, document))?.is_some())
+    }
+
+    fn check_readable(&mut self, replica: &Replica, document: &Document) -> Result<(), StoreError> {
+        let read = replica.state(document).and_then(|_| replica.get(document));
+        match read.and_then(|view| view.map(|view| self.pins.applying(replica, view)).transpose()) {
+            Err(StoreError::Damaged { key, reason }) => {
+                Err(StoreError::Damaged { key, reason: format!("{document} cannot be read: {reason}") })
+            }
+            read => read.map(drop),
+        }
     }
 
     /// Notes which documents changed since the last request.
@@ -120,6 +196,34 @@ impl ReadModel {
 pub fn site_of(document: &Document) -> Option<Document> {
     let is_of_site = matches!(document.kind(), Kind::Site | Kind::SiteStatus);
     is_of_site.then(|| Document::new(Kind::Site, document.namespace(), document.name()).ok())?
+}
+
+/// Returns `None` if a record is damaged. Damage to the whole store remains an error.
+fn unless_damaged<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match read {
+        Err(StoreError::Damaged { key: Some(_), .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Reads what is readable of a site and its report, and updates their entries in `damaged`.
+fn read_site(
+    replica: &Replica,
+    site: &Document,
+    damaged: &mut BTreeSet<Document>,
+) -> Result<Option<SiteFacts>, StoreError> {
+    let report = Document::new(Kind::SiteStatus, site.namespace(), site.name()).ok();
+    damaged.retain(|document| document != site && Some(document) != report.as_ref());
+    let view = unless_damaged(replica.get(site))?.unwrap_or_else(|| {
+        damaged.insert(site.clone());
+        let resource = json!({"metadata": {"name": site.name(), "namespace": site.namespace()}});
+        Some(View { document: site.clone(), resource: Arc::new(resource), version: 0 })
+    });
+    let Some(view) = view else { return Ok(None) };
+    Ok(Some(unless_damaged(SiteFacts::of(replica, view.clone()))?.unwrap_or_else(|| {
+        damaged.extend(report);
+        SiteFacts::new(view.document, view.resource, None, [view.version, 0])
+    })))
 }
 
 /// Updates an object to its current state, or removes one that is gone.

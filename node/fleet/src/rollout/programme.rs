@@ -122,6 +122,16 @@ impl Programme {
         self.progress_deadline.map_or(DEADLINE_MS, |span| span.0)
     }
 
+    /// Returns whether an operator has asked to finish at once, with `rollout promote --full`.
+    pub fn is_fully_promoted(&self) -> bool {
+        self.promoted == PROMOTED_ALL
+    }
+
+    /// Returns whether a step depends on the state of every site: disruption budgets count them, or waves wait for them.
+    pub fn needs_every_site(&self) -> bool {
+        !self.disruption_budgets.is_empty() || self.waits_for_offline()
+    }
+
     pub(super) fn waits_for_offline(&self) -> bool {
         self.offline_policy == "Wait"
     }

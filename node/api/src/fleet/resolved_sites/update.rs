@@ -26,6 +26,8 @@ pub(super) struct Update {
     then: Arc<NamespaceInputs>,
     now: Arc<NamespaceInputs>,
     facts: SitesFacts,
+    /// The damaged documents of the namespace, which `now` and `facts` lack.
+    damaged: BTreeSet<Document>,
     /// The objects that changed.
     objects: Vec<Document>,
     /// Whether each changed object applies to the sites to which it did. Sites that were alike then stay so.
@@ -49,7 +51,16 @@ impl Update {
         if let Some(sites) = sites.as_mut().filter(|_| !objects.is_empty()) {
             sites.extend(known.reached_by(objects.iter().map(Document::name)).chain(&known.failed).cloned());
         }
-        Self { known: Arc::clone(&known.sites), then, now, facts, objects, keeps_sites, sites }
+        Self {
+            known: Arc::clone(&known.sites),
+            then,
+            now,
+            facts,
+            damaged: known.damaged.clone(),
+            objects,
+            keeps_sites,
+            sites,
+        }
     }
 
     /// Returns the number of sites to look at.
@@ -112,7 +123,7 @@ impl Update {
                         }
                         Arc::clone(&known.outcome)
                     }
-                    _ => resolve(facts, known),
+                    _ => resolve(facts, known).unless_damaged(site, &self.damaged),
                 };
                 news.push((site.clone(), Some(Arc::new(Resolved { facts: Arc::clone(facts), outcome }))));
             }

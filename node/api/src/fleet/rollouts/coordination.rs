@@ -9,11 +9,12 @@ use driftless_core::resolve::moves::Moves;
 use driftless_core::store::StoreError;
 use driftless_fleet::follower::Follower;
 use driftless_fleet::held::Held;
-use driftless_fleet::rollout::{Coordinator, Decision, Wait, Writer};
+use driftless_fleet::rollout::{Coordinator, Decision, Programme, Site, Wait, Writer};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{linked_hubs, read, waits, with_sites};
 use crate::Api;
+use crate::fleet::resolved_site::DOCUMENT_DAMAGED;
 use crate::http::status_error::StatusError;
 use crate::write::check_may_write;
 
@@ -74,8 +75,10 @@ impl Task {
     async fn round(&mut self) -> Result<(), StatusError> {
         let mut follower = self.follower;
         let open = self.open.keys().cloned().collect();
-        let news =
-            self.api.read(move |held| (changed(held, &mut follower, open), follower, check_may_write(held)));
+        let api = self.api.clone();
+        let news = self
+            .api
+            .read(move |held| (changed(&api, held, &mut follower, open), follower, check_may_write(held)));
         let (changed, follower, may_write) = news.await?;
         self.changed.extend(changed.map_err(StatusError::internal)?);
         self.follower = follower;
@@ -118,12 +121,17 @@ impl Task {
         };
         let is_resumed = now_ms < RECONNECT_MS && rollout.view.version <= self.first_position;
         let mut coordinator = std::mem::take(coordinator);
-        let decided = with_sites(&self.api, &rollout, move |rollout, sites| {
+        let decided = with_sites(&self.api, &rollout, move |rollout, sites, damaged| {
             let mut decision = coordinator.decide(&rollout.programme, &moved, sites, now_ms);
             let goes_on = matches!(decision, Decision::Move(_) | Decision::Finish);
             if goes_on && is_resumed && sites.iter().any(|site| !site.is_online && site.is_admitted(&moved)) {
                 decision =
                     Decision::Wait(Wait::new("Offline", "the hub has started, and sites connect again"));
+            }
+            if let Some(wait) =
+                damaged.and_then(|document| wait_for_repair(document, &decision, &rollout.programme, sites))
+            {
+                decision = Decision::Wait(wait);
             }
             (decision, coordinator)
         });
@@ -150,8 +158,34 @@ impl Task {
     }
 }
 
+/// Returns why a decision must wait, given that it was made without the sites that a damaged document leaves unknown.
+///
+/// Waves go on with the evidence of the other sites. The finish reaches every site, so it needs to know them all.
+fn wait_for_repair(
+    damaged: &Document,
+    decision: &Decision,
+    programme: &Programme,
+    sites: &[Site<'_>],
+) -> Option<Wait> {
+    let must_wait = match decision {
+        Decision::Wait(_) | Decision::Stop(..) => false,
+        Decision::Move(_) => programme.needs_every_site() || !sites.iter().any(|site| site.is_affected),
+        Decision::Finish => !programme.is_fully_promoted(),
+    };
+    let message = format!(
+        "{damaged} is damaged in this hub's store, so the state of some sites is unknown; `rollout takeover` at another \
+         hub goes on, and `rollout promote --full` moves all sites now"
+    );
+    must_wait.then(|| Wait::new(DOCUMENT_DAMAGED, message))
+}
+
 /// Returns the rollouts that the latest changes may concern.
-fn changed(held: &Held, follower: &mut Follower, open: Vec<Document>) -> Result<Vec<Document>, StoreError> {
+fn changed(
+    api: &Api,
+    held: &Held,
+    follower: &mut Follower,
+    open: Vec<Document>,
+) -> Result<Vec<Document>, StoreError> {
     let all = || held.names(Kind::Rollout, None, &BTreeMap::new());
     let Some(documents) = follower.look(held).documents else { return Ok(all()) };
     let matters = |kind: Kind| {
@@ -166,7 +200,8 @@ fn changed(held: &Held, follower: &mut Follower, open: Vec<Document>) -> Result<
         match document.kind() {
             Kind::Rollout => rollouts.push(document.clone()),
             Kind::Profile | Kind::App => {
-                let moves = held.get(document)?.map(|view| Moves::of(&view.resource)).unwrap_or_default();
+                let view = api.damaged().skip(document, held.get(document))?.flatten();
+                let moves = view.map(|view| Moves::of(&view.resource)).unwrap_or_default();
                 let names = moves
                     .all()
                     .iter()

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
+use axum::response::Response;
 use axum::{Extension, Json};
 use driftless_core::name::Kind;
 use driftless_fleet::rollout::{Phase, Progress, Rollout, Site};
 use serde_json::{Value, json};
 
 use super::{linked_hubs, read, waits, with_sites};
-use crate::documents::{readable, views};
+use crate::documents::readable;
 use crate::http::request::SITES_NAMED_MAX;
 use crate::http::status_error::{StatusError, named};
 use crate::{Api, Caller};
@@ -33,25 +34,25 @@ pub(crate) async fn of_one(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Path((namespace, name)): Path<(String, String)>,
-) -> Result<Json<Value>, StatusError> {
+) -> Result<Response, StatusError> {
     let document = readable(&api, &caller, "Rollout", Some(&namespace), &name)?;
     let rollout = read(&api, &document).await?.ok_or_else(|| StatusError::not_found(named(&document)))?;
     let own = Arc::clone(&rollout);
     let obstacle = api.read(move |held| own.obstacle(held)).await?.map_err(StatusError::internal)?;
     let wait =
         obstacle.or_else(|| waits(&api).get(&document).filter(|_| rollout.running().is_some()).cloned());
-    let mut answer = with_sites(&api, &rollout, counted).await?;
+    let mut answer = with_sites(&api, &rollout, |rollout, sites, _| counted(rollout, sites)).await?;
     answer["waiting"] = json!(
         wait.map(|wait| json!({"reason": wait.reason, "message": wait.message, "leftMs": wait.left_ms}))
     );
     answer["notes"] = json!(notes(&api, &rollout).await?);
-    Ok(Json(answer))
+    Ok(api.warn_of_damage(&caller, Some(&namespace), Some(Kind::Site), Json(answer)))
 }
 
 /// Returns namespace, name, phase and wave of each rollout that is not over.
 pub(crate) async fn open(api: &Api) -> Result<Vec<Value>, StatusError> {
     let names = api.read(|held| held.names(Kind::Rollout, None, &BTreeMap::new())).await?;
-    let open = views(api, names).await?.into_iter().filter_map(|view| {
+    let open = api.undamaged_views(names).await?.into_iter().filter_map(|view| {
         let status = &view.resource["status"];
         let phase = Phase::OPEN.into_iter().find(|phase| status["phase"] == json!(phase))?;
         Some(json!({"namespace": view.document.namespace(), "name": view.document.name(), "phase": phase, "wave": status["wave"]}))

@@ -113,13 +113,13 @@ impl Source {
     async fn take_documents(&mut self, api: &Api, feed: &Arc<Feed>, durable: u64) -> Result<(), StatusError> {
         loop {
             let shown = Arc::clone(feed);
-            let own = api.local().namespace.clone();
+            let own = api.clone();
             let mut follower = self.follower;
             let read = api.read_briefly(move |held| {
                 let changes = follower.changes(held, DOCUMENTS_PER_READ).ok();
                 let is_last = changes.as_ref().is_none_or(|changes| changes.len() < DOCUMENTS_PER_READ);
                 let moved = moved(shown.subject, changes.as_deref().unwrap_or_default());
-                Ok::<_, StoreError>((news(held, &shown, changes, own)?, moved, follower, is_last))
+                Ok::<_, StoreError>((news(&own, held, &shown, changes)?, moved, follower, is_last))
             });
             let (news, moved, follower, is_last) = read.await?.map_err(StatusError::internal)?;
             self.follower = follower;
@@ -131,7 +131,8 @@ impl Source {
                     let mut documents: BTreeMap<Document, Option<View>> = known(feed);
                     for names in names.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {
                         names.iter().for_each(|name| drop(documents.remove(name)));
-                        let found = api.read(move |held| readable(held, names)).await?;
+                        let own = api.clone();
+                        let found = api.read(move |held| own.damaged().read(held, names)).await?;
                         documents.extend(found.map_err(StatusError::internal)?);
                     }
                     self.show(api, feed, documents.into_iter().collect(), follower.position()).await?;
@@ -225,13 +226,8 @@ fn moved(subject: Subject, changes: &[Change]) -> BTreeSet<String> {
     moving.map(|document| document.namespace().to_owned()).collect()
 }
 
-/// Reads what changed, or all names if the replica has dropped changes.
-fn news(
-    held: &Held,
-    feed: &Feed,
-    changes: Option<Vec<Change>>,
-    own_namespace: String,
-) -> Result<News, StoreError> {
+/// Reads what changed, or all names if the replica has dropped changes. A damaged document keeps its last state.
+fn news(api: &Api, held: &Held, feed: &Feed, changes: Option<Vec<Change>>) -> Result<News, StoreError> {
     let names = |kind| held.names(kind, None, &BTreeMap::new());
     let kind = match feed.subject {
         Subject::Documents(kind) => kind,
@@ -242,7 +238,7 @@ fn news(
             }
             let found = NAMESPACED.into_iter().flat_map(names);
             let found = found.map(|document| document.namespace().to_owned());
-            return Ok(News::Namespaces(found.chain([own_namespace]).collect()));
+            return Ok(News::Namespaces(found.chain([api.local().namespace.clone()]).collect()));
         }
     };
     let Some(changes) = changes else { return Ok(News::Every(names(kind))) };
@@ -250,32 +246,12 @@ fn news(
         |change: &Change| change.document.kind() == kind && !shows(feed, &change.document, change.position);
     let changed: BTreeSet<Document> =
         changes.into_iter().filter(is_news).map(|change| change.document).collect();
-    readable(held, changed).map(News::Changed)
+    api.damaged().read(held, changed).map(News::Changed)
 }
 
 /// Returns whether a feed has a document's change. It reads present states, so it is often ahead of its follower.
 fn shows(feed: &Feed, document: &Document, position: u64) -> bool {
     feed.changes().object(&Name::of(document)).is_some_and(|object| object.state.position >= position)
-}
-
-/// Reads documents, and leaves out those that are damaged beyond their history. The feed keeps their last state.
-///
-/// Damage to the whole store is an error, because an empty list would look like the deletion of everything.
-pub(crate) fn readable(
-    held: &Held,
-    documents: impl IntoIterator<Item = Document>,
-) -> Result<Vec<(Document, Option<View>)>, StoreError> {
-    let mut found = Vec::new();
-    for document in documents {
-        match held.get(&document) {
-            Ok(view) => found.push((document, view)),
-            Err(error @ StoreError::Damaged { key: Some(_), .. }) => {
-                tracing::error!(%document, %error, "lists and watches cannot show a damaged document");
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(found)
 }
 
 /// Returns the documents that a feed shows, as if all were gone.

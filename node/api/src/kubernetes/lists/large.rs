@@ -16,11 +16,10 @@ use serde_json::{Value, json};
 
 use super::{Continued, list_opening, shown_as_table};
 use crate::Api;
-use crate::fleet::site_status::statuses_once;
+use crate::fleet::sites::statuses_of_page;
 use crate::http::status_error::StatusError;
 use crate::kubernetes::feed::Feed;
 use crate::kubernetes::feed::object::{Name, State, Written, text_of};
-use crate::kubernetes::feed::source::readable;
 use crate::kubernetes::filter::{Filter, as_it_was};
 use crate::kubernetes::kinds::Subject;
 use crate::kubernetes::table::RowObject;
@@ -67,9 +66,8 @@ pub(super) async fn page(
         let Some(last) = names.last() else { break };
         from.after = Name::of(last);
         names.retain(|document| filter.is_about(document));
-        let views = api.read(move |held| readable(held, names)).await?.map_err(StatusError::internal)?;
         found.extend(
-            views.into_iter().filter_map(|(_, view)| view).filter(|view| filter.selects(&view.resource)),
+            api.undamaged_views(names).await?.into_iter().filter(|view| filter.selects(&view.resource)),
         );
         is_sparse |= found.len() * 2 < PAGE_MAX;
         if found.len() >= wanted {
@@ -79,7 +77,7 @@ pub(super) async fn page(
             break;
         }
     }
-    let statuses = statuses_once(api, &found).await?;
+    let statuses = statuses_of_page(api, &found).await?;
     let (api, objects) = (api.clone(), found.into_iter().zip(statuses).collect());
     blocking(move || match rows {
         None => as_json(&api, &feed, &metadata, objects),

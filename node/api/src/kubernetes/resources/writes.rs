@@ -266,7 +266,8 @@ pub(crate) async fn delete_collection(change: Change) -> Answer {
     }
     feed.catch_up(&api, Need::Documents).await?;
     let version = api.feeds().versions().format(feed.changes().last());
-    Ok(Json(list_json(kind, json!({"resourceVersion": version}), deleted)).into_response())
+    let answer = Json(list_json(kind, json!({"resourceVersion": version}), deleted));
+    Ok(api.warn_of_damage(&caller, Some(&namespace), Some(kind), answer))
 }
 
 /// Writes, and answers with the resource. `told` are warnings about the body.

@@ -1,61 +1,254 @@
-//! Tests of a node whose disk has lost a document.
+//! Tests of a node whose disk has lost a document: its record and all history.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
 
 use driftless_core::store::{Batch, MemoryStore, Order, Space, Store, StoreError, Visit};
 
 use super::*;
 
-const APPS: &str = "/apis/driftless.dev/v1/namespaces/acme/apps";
+const ACME: &str = "/apis/driftless.dev/v1/namespaces/acme";
+const SITES: [&str; 3] = ["store-1", "store-2", "store-3"];
 
 #[tokio::test]
-async fn a_lost_document_fails_its_own_read_and_no_list() {
-    let has_rotted = Arc::new(AtomicBool::new(false));
-    let store = Rotting { disk: MemoryStore::default(), has_rotted: Arc::clone(&has_rotted) };
-    let rig = Rig::of(Bench::with_store(Box::new(store)));
-    for name in ["lost", "sound"] {
-        holds(&rig, Kind::App, name, json!({"spec": {}})).await;
-    }
-    // The replica then has the documents only on its disk.
-    rig.bench.write(Box::new(|held| while held.settle_some().unwrap() {})).await.unwrap();
-    has_rotted.store(true, Ordering::Relaxed);
-
-    let list = rig.get(APPS).await.json();
-    let names: Vec<&Value> =
-        list["items"].as_array().unwrap().iter().map(|app| &app["metadata"]["name"]).collect();
-    assert_eq!(names, ["sound"]);
-    for (name, status) in [
-        ("sound", StatusCode::OK),
-        ("lost", StatusCode::INTERNAL_SERVER_ERROR),
-        ("absent", StatusCode::NOT_FOUND),
+async fn a_damaged_document_is_named_and_only_the_sites_that_may_depend_on_it_are_unknown() {
+    for (kind, plural, name, unknown) in [
+        (Kind::Site, "sites", "store-1", &["store-1"][..]),
+        (Kind::SiteStatus, "sitestatuses", "store-1", &["store-1"]),
+        (Kind::Override, "overrides", "store-2.own", &["store-2"]),
+        (Kind::App, "apps", "pos", &["store-3"]),
+        (Kind::Release, "releases", "pos.1.0.0", &["store-3"]),
+        (Kind::Profile, "profiles", "german", &SITES),
+        (Kind::Machine, "machines", "store-1.till", &[]),
     ] {
-        assert_eq!(rig.get(&format!("{APPS}/{name}")).await.status, status, "{name}");
+        let (rig, disk) = fleet().await;
+        disk.lose(&rig, kind, name).await;
+        let document = format!("{kind}/acme/{name}");
+        let warns = |answer: &Answer| {
+            assert_eq!(answer.status, StatusCode::OK, "{document}: {}", answer.text);
+            answer
+                .headers
+                .get_all(header::WARNING)
+                .iter()
+                .any(|text| text.to_str().unwrap().contains(&document))
+        };
+
+        let list = rig.get(&format!("{ACME}/{plural}")).await;
+        assert!(warns(&list) && !by_name(&list).contains_key(name), "{document}");
+        let own = rig.get(&format!("{ACME}/{plural}/{name}")).await;
+        assert!(
+            own.status == StatusCode::INTERNAL_SERVER_ERROR && own.text.contains(&document),
+            "{}",
+            own.text
+        );
+        assert_eq!(rig.get(&format!("{ACME}/{plural}/store-1.absent")).await.status, StatusCode::NOT_FOUND);
+        let question = json!({"resources": [{"kind": kind.name(), "namespace": "acme", "name": name}]});
+        assert!(rig.post("/v1/resources", &question).await.text.contains("damaged"), "{document}");
+
+        let sites = rig.get(&format!("{ACME}/sites")).await;
+        assert_eq!(warns(&sites), !unknown.is_empty(), "{document}");
+        assert_eq!(by_name(&sites).len(), if kind == Kind::Site { 2 } else { 3 });
+        for (site, resource) in by_name(&sites) {
+            let is_unknown = unknown.contains(&&*site);
+            assert_eq!(
+                condition(&resource, "Resolved"),
+                if is_unknown { "Unknown" } else { "True" },
+                "{document} {site}"
+            );
+            assert_eq!(resource["status"]["desired"]["configHash"] == "", is_unknown);
+            let resolved = rig.post("/v1/resolve", &json!({"namespace": "acme", "site": site})).await;
+            assert!(!is_unknown || resolved.status == StatusCode::INTERNAL_SERVER_ERROR, "{}", resolved.text);
+        }
+        let base = &by_name(&rig.get(PROFILES).await)["store-base"];
+        assert_eq!(condition(base, "Applied") == "Unknown", !unknown.is_empty(), "{document}: {base}");
+        let page = rig.get("/v1/sites?namespace=acme").await.json();
+        assert_eq!([&page["total"], &page["counts"]["failed"]], [3, unknown.len()], "{document}");
+        for path in ["/api/v1/namespaces/acme/events", "/v1/sites/acme/store-2", "/v1/conflicts"] {
+            assert!(warns(&rig.get(path).await), "{document}: {path}");
+        }
+        assert!(!warns(&rig.get("/apis/driftless.dev/v1/namespaces/other/sites").await));
     }
 }
 
-/// A store that loses the record of the document `lost`, and all history.
+#[tokio::test]
+async fn a_watch_goes_on_without_a_damaged_site_and_adds_it_after_a_repair() {
+    let (rig, disk) = fleet().await;
+    disk.lose(&rig, Kind::Site, "store-1").await;
+    let watch = rig.send(Request::get(format!("{ACME}/sites?watch=true")).body(Body::empty()).unwrap()).await;
+    assert!(watch.headers().contains_key(header::WARNING));
+    let (mut body, mut events) = (watch.into_body(), String::new());
+    let mut until = async |site: &str| {
+        while !events.contains(&format!("sites/{site}#")) {
+            let frame = tokio::time::timeout(Duration::from_secs(30), body.frame()).await.unwrap();
+            events += std::str::from_utf8(&frame.unwrap().unwrap().into_data().unwrap()).unwrap();
+        }
+        assert!(!events.contains("DELETED") && !events.contains("ERROR"), "{events}");
+    };
+    rig.create("sites", &site("store-4", "nl")).await;
+    until("store-4").await;
+    disk.repair();
+    until("store-1").await;
+    let sites = rig.get(&format!("{ACME}/sites")).await;
+    assert!(!sites.headers.contains_key(header::WARNING));
+    assert_eq!(condition(&by_name(&sites)["store-1"], "Resolved"), "True");
+}
+
+#[tokio::test]
+async fn a_rollout_neither_stops_nor_finishes_because_of_a_damaged_document() {
+    // With a damaged site, the waves go on with the others. With a damaged profile, no site's state is known.
+    for (kind, name, wave) in [(Kind::Site, "store-1", "all"), (Kind::Profile, "german", "")] {
+        let (rig, disk) = fleet().await;
+        let hub = Document::new(Kind::Hub, "", "hub-eu-1").unwrap();
+        let enrol = move |held: &mut Held| {
+            let resource = write::with_identity(&hub, json!({"spec": {"key": held.author().to_string()}}));
+            let change = driftless_core::replica::ChangeRequest::Put(resource);
+            held.write(driftless_core::replica::Write::new(hub, change, "user/mia", NOON_MS)).unwrap();
+        };
+        rig.bench.write(Box::new(enrol)).await.unwrap();
+        let subject = json!({"kind": "App", "name": "pos", "channel": "stable", "to": "2.0.0"});
+        let spec =
+            json!({"subject": subject, "coordinator": "hub-eu-1", "waves": [{"name": "all", "soak": "0s"}]});
+        rig.create("rollouts", &json!({"metadata": {"name": "two"}, "spec": spec})).await;
+        let online = Presence { is_connected: true, last_seen_ms: Some(NOON_MS), ..Presence::default() };
+        rig.bench.presences.lock().unwrap().extend(SITES.map(|site| (site.to_owned(), online.clone())));
+        disk.lose(&rig, kind, name).await;
+        let coordinator = tokio::spawn(rig.api.clone().coordinate_rollouts("hub".to_owned()));
+        let progress_when = async |is_reached: &dyn Fn(&Value) -> bool| {
+            let mut progress = Value::Null;
+            for _ in 0..300 {
+                // The site that runs the app applies what the hub resolves.
+                let id = rig.get(&format!("{ACME}/rollouts/two")).await.json()["status"]["id"].take();
+                let desired =
+                    rig.get(&format!("{ACME}/sites/store-3")).await.json()["status"]["desired"].take();
+                let mut status = applied(&desired);
+                if progress["wave"] == "all" {
+                    status["takenUp"] = json!({id.as_str().unwrap(): 1});
+                    report(&rig, "store-3", status).await;
+                }
+                progress = rig.get("/v1/rollouts/acme/two").await.json();
+                if is_reached(&progress) {
+                    return progress;
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            panic!("{kind}: {progress}");
+        };
+        let waiting = progress_when(&|progress| progress["waiting"]["reason"] == "DocumentDamaged").await;
+        assert_eq!([&waiting["phase"], &waiting["wave"]], ["Running", wave], "{waiting}");
+        disk.repair();
+        progress_when(&|progress| progress["phase"] == "Finished").await;
+        coordinator.abort();
+    }
+}
+
+/// Makes a hub with three sites. Only `store-3` runs the app, and only `store-2` has an override.
+async fn fleet() -> (Rig, Losses) {
+    let losses = Losses::default();
+    let rig = Rig::of(Bench::with_store(Box::new(Rotting {
+        disk: MemoryStore::default(),
+        losses: losses.clone(),
+    })));
+    for (name, country) in SITES.into_iter().zip(["nl", "nl", "de"]) {
+        holds(&rig, Kind::Site, name, site(name, country)).await;
+        report(&rig, name, applied(&json!({"configHash": "earlier"}))).await;
+    }
+    for version in ["1.0.0", "2.0.0"] {
+        let spec = json!({"app": "pos", "version": version, "digest": format!("sha256:{}", "0".repeat(64))});
+        holds(&rig, Kind::Release, &format!("pos.{version}"), json!({"spec": spec})).await;
+    }
+    let german = json!({"priority": 300, "selector": {"matchLabels": {"country": "de"}}, "apps": [{"app": "pos", "channel": "stable"}]});
+    for (kind, name, spec) in [
+        (Kind::App, "pos", json!({"channels": {"stable": "1.0.0"}})),
+        (Kind::Profile, "store-base", store_base()["spec"].take()),
+        (Kind::Profile, "german", german),
+        (Kind::Override, "store-2.own", json!({"values": {"a": 1}, "reason": "test", "permanent": true})),
+        (Kind::Machine, "store-1.till", json!({})),
+    ] {
+        holds(&rig, kind, name, json!({"spec": spec})).await;
+    }
+    (rig, losses)
+}
+
+/// Returns the report of a healthy site that runs a configuration.
+fn applied(config: &Value) -> Value {
+    let conditions =
+        ["Applied", "Healthy"].map(|kind| json!({"type": kind, "status": "True", "reason": kind}));
+    json!({"desired": config, "active": config, "conditions": conditions})
+}
+
+fn by_name(list: &Answer) -> BTreeMap<String, Value> {
+    let Value::Array(items) = list.json()["items"].take() else { panic!("{}", list.text) };
+    items.into_iter().map(|item| (item["metadata"]["name"].as_str().unwrap().to_owned(), item)).collect()
+}
+
+fn condition<'a>(resource: &'a Value, kind: &str) -> &'a str {
+    let conditions = resource["status"]["conditions"].as_array().unwrap();
+    conditions.iter().find(|found| found["type"] == kind).unwrap()["status"].as_str().unwrap()
+}
+
+/// Controls which record a [`Rotting`] store has lost.
+#[derive(Clone, Default)]
+struct Losses(Arc<Mutex<LossState>>);
+
+#[derive(Default)]
+enum LossState {
+    #[default]
+    Intact,
+    /// The next document record that is read is lost.
+    Next,
+    Lost(Vec<u8>),
+}
+
+impl Losses {
+    async fn lose(&self, rig: &Rig, kind: Kind, name: &str) {
+        // The replica then has the documents only on its disk.
+        rig.bench.write(Box::new(|held| while held.settle_some().unwrap() {})).await.unwrap();
+        *self.0.lock().unwrap() = LossState::Next;
+        let document = Document::new(kind, "acme", name).unwrap();
+        assert!(
+            rig.api.read(move |held| held.get(&document)).await.unwrap().is_err(),
+            "{kind} {name} is cached"
+        );
+    }
+
+    fn repair(&self) {
+        *self.0.lock().unwrap() = LossState::Intact;
+    }
+}
+
+/// A store that loses the record of one document, and all history.
 struct Rotting {
     disk: MemoryStore,
-    has_rotted: Arc<AtomicBool>,
+    losses: Losses,
 }
 
-impl Rotting {
-    fn fail_if(&self, is_hit: bool) -> Result<(), StoreError> {
-        if is_hit && self.has_rotted.load(Ordering::Relaxed) {
-            return Err(StoreError::Damaged { key: Some(b"lost".to_vec()), reason: "rot".to_owned() });
-        }
-        Ok(())
-    }
+fn rot(key: &[u8]) -> StoreError {
+    StoreError::Damaged { key: Some(key.to_vec()), reason: "rot".to_owned() }
 }
 
 impl Store for Rotting {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.fail_if(key.starts_with(b"d") && key.ends_with(b"lost"))?;
-        self.disk.get(key)
+        let mut state = self.losses.0.lock().unwrap();
+        if matches!(*state, LossState::Next) && key.starts_with(b"d") {
+            *state = LossState::Lost(key.to_vec());
+        }
+        if matches!(&*state, LossState::Lost(lost) if lost == key) {
+            Err(rot(key))
+        } else {
+            self.disk.get(key)
+        }
     }
 
     fn scan(&self, start: &[u8], end: &[u8], order: Order, visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        self.fail_if(start.starts_with(b"r"))?;
+        if start.starts_with(b"r") && matches!(*self.losses.0.lock().unwrap(), LossState::Lost(_)) {
+            let mut first = None;
+            self.disk.scan(start, end, order, &mut |key, _| {
+                first = Some(rot(key));
+                std::ops::ControlFlow::Break(())
+            })?;
+            return first.map_or(Ok(()), Err);
+        }
         self.disk.scan(start, end, order, visit)
     }
 
