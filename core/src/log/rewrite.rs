@@ -43,6 +43,11 @@ impl Log {
         std::mem::take(self.suspects.get_mut())
     }
 
+    /// Returns whether a read has skipped an unreadable run of a scope since the suspects were last taken.
+    pub(crate) fn is_suspect(&self, scope: &Scope) -> bool {
+        self.suspects.borrow().contains(scope)
+    }
+
     /// Returns the first scope after `last` that has runs, or `None`.
     pub(crate) fn scope_behind(&self, last: Option<&Scope>) -> Result<Option<Scope>, StoreError> {
         let start = last.map_or_else(|| keys::all_runs().0, |last| keys::runs_in(last).1);

@@ -34,7 +34,24 @@ impl Held {
             let resource = Arc::clone(resource);
             return Ok(Some(View { document: document.clone(), resource, version: entry.version }));
         }
-        Ok(self.load_executed(document)?.map(|state| View::of(&self.catalog, document, &state)))
+        let state = match self.load_recorded(document, entry.version)? {
+            Some(state) => state,
+            None => self.replay_up_to(document, entry.version)?,
+        };
+        Ok(Some(View::of(&self.catalog, document, &state)))
+    }
+
+    /// Rebuilds a document whose record is lost, and fails if its last event is lost too.
+    ///
+    /// Reading a history skips unreadable runs, so the result could otherwise be an older or an empty document.
+    fn replay_up_to(&self, document: &Document, version: u64) -> Result<Arc<DocumentState>, StoreError> {
+        let (history, scope) = (self.history(document)?, document.scope());
+        let has_gaps = self.log.is_suspect(&scope) || self.missing.has_faults(&scope);
+        if history.is_empty() || (has_gaps && history.iter().all(|entry| entry.position < version)) {
+            let reason = format!("the record of {document} is lost, and so is its last event");
+            return Err(StoreError::Damaged { key: Some(keys::document(document)), reason });
+        }
+        self.executed_anew(document, &history)
     }
 
     /// The documents of a kind, in one namespace or in all, that carry every label.
@@ -60,13 +77,25 @@ impl Held {
             return Ok(Some(Arc::clone(state)));
         }
         let Some(version) = self.catalog.entry(document).map(|entry| entry.version) else { return Ok(None) };
-        match self.stored(document) {
-            Ok(Some((stored, state))) if stored >= version => return Ok(Some(Arc::new(state))),
-            Ok(_) | Err(StoreError::Damaged { .. }) => {}
-            Err(error) => return Err(error),
+        self.load_recorded(document, version)?.map_or_else(|| self.load_anew(document), Ok).map(Some)
+    }
+
+    /// Returns a document's state from memory or from its record; `None` if the record is lost, stale or damaged.
+    ///
+    /// The next scrub replaces such a record.
+    fn load_recorded(
+        &self,
+        document: &Document,
+        version: u64,
+    ) -> Result<Option<Arc<DocumentState>>, StoreError> {
+        if let Some(state) = self.catalog.state(document) {
+            return Ok(Some(Arc::clone(state)));
         }
-        // The record is lost, stale or damaged. The next scrub replaces it.
-        self.load_anew(document).map(Some)
+        match self.stored(document) {
+            Ok(Some((stored, state))) if stored >= version => Ok(Some(Arc::new(state))),
+            Ok(_) | Err(StoreError::Damaged { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// The state that the events of a document make. The replica does not keep it. Costs the scope's log.
