@@ -11,6 +11,7 @@ pub mod codec;
 pub mod pack;
 pub mod record;
 pub mod version_vector;
+pub mod watermark;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

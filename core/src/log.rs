@@ -223,6 +223,11 @@ impl Log {
 
     /// Makes all staged entries durable with a single flush.
     pub fn commit(&mut self) -> Result<(), StoreError> {
+        self.commit_then(Batch::default())
+    }
+
+    /// Commits, and applies `last_batch` after the entries and before the flush.
+    pub(crate) fn commit_then(&mut self, last_batch: Batch) -> Result<(), StoreError> {
         let _step = tracing::trace_span!("log").entered();
         let mut batch = Batch::default();
         let mut record = Writer::default();
@@ -245,6 +250,9 @@ impl Log {
             batch.put(keys::tail(last), record.bytes);
         }
         self.store.apply(batch)?;
+        if !last_batch.is_empty() {
+            self.store.apply(last_batch)?;
+        }
         tracing::trace_span!("flush").in_scope(|| self.store.flush())?;
         self.tail_last = last;
         for (scope, entry) in std::mem::take(&mut self.staged) {

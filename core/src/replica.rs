@@ -17,6 +17,7 @@
 //! | `held` | the log, scopes and documents, keys, missing events |
 
 mod compaction;
+mod complete;
 mod documents;
 mod held;
 pub(crate) mod integrity;
@@ -48,6 +49,7 @@ use merge::Admission;
 
 pub use compaction::boot_retirement::ClosingPolicy;
 pub use compaction::policy::CheckpointPolicy;
+pub use complete::ReplicaView;
 pub use documents::change_feed::Expired;
 pub use held::catalog::Change;
 pub use held::catalog::label_index::{LabelSelector, Labels};
@@ -219,6 +221,7 @@ impl Replica {
         if self.documents.held.log.staged().is_empty()
             && !self.documents.held.missing.has_mendable()
             && !self.documents.feed.has_staged()
+            && !self.documents.held.provisional.has_staged()
         {
             return Ok(Committed { position: self.documents.held.log.position(), scopes: BTreeSet::new() });
         }
@@ -235,7 +238,12 @@ impl Replica {
     /// The replica writes what it staged, and then takes up what waited for that.
     fn write_staged(&mut self) -> Result<(), StoreError> {
         let mendable = self.documents.held.missing.take_mendable();
-        self.documents.held.log.commit()?;
+        let provisional = self.provisional_boundary();
+        if !provisional.is_empty() && self.authority().forks().any(|(scope, ..)| provisional.has_scope(scope))
+        {
+            self.documents.held.drop_vanished_provisional();
+        }
+        self.documents.held.commit_log()?;
         if self.no_room.is_none() {
             self.admission.merge_aside(&mut self.documents)?;
         }

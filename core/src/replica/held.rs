@@ -7,6 +7,7 @@ pub(super) mod damage;
 pub(super) mod evict;
 pub(super) mod history;
 pub(super) mod missing;
+pub(super) mod provisional;
 pub(super) mod prune;
 pub(super) mod record_check;
 pub(super) mod settling;
@@ -24,6 +25,7 @@ use crate::log::Log;
 use crate::name::Scope;
 use crate::replica::held::catalog::Catalog;
 use crate::replica::held::missing::Missing;
+use crate::replica::held::provisional::Provisional;
 use crate::replica::held::signer::{OWN, Signer};
 use crate::store::{Batch, Store, StoreError, keys};
 
@@ -37,6 +39,8 @@ pub(super) struct Held<S: ?Sized = dyn Store> {
     pub(super) catalog: Catalog,
     /// The replica misses these events.
     pub(super) missing: Missing,
+    /// Events that are not yet known to belong to a complete state.
+    pub(super) provisional: Provisional,
     /// The replica signs its own events before they enter the log.
     pub(super) signer: Signer,
     /// The last field, so that `S` may be unsized.
@@ -69,6 +73,9 @@ impl Held {
         if !self.signer.has_room_for(scope, events) {
             self.close_group();
         }
+        let first = events[0].header();
+        let last_seq = first.author_seq + events.len() as u64 - 1;
+        self.provisional.note_write(scope, first.chain, (first.author_seq, last_seq));
         let position = self.log.assign(events.len() as u64);
         self.signer.add_events(author, scope, events, position);
         position

@@ -8,6 +8,7 @@ use crate::replica::held::catalog::Catalog;
 use crate::replica::held::catalog::scope::{decode_record, fleet_record};
 use crate::replica::held::damage::Damage;
 use crate::replica::held::missing::Missing;
+use crate::replica::held::provisional::Provisional;
 use crate::replica::held::signer::Signer;
 use crate::replica::held::{Held, evict};
 use crate::replica::integrity::Integrity;
@@ -36,6 +37,7 @@ impl<S: Store> Replica<S> {
             authority: Authority::new(config.fleet),
             catalog: Catalog::new(scopes),
             missing: Missing::default(),
+            provisional: Provisional::default(),
             signer: Signer::new(config.key.clone(), config.boot),
             log,
         };
@@ -64,6 +66,7 @@ impl Replica {
             self.documents.forget_changes();
         }
         self.documents.held.begin_last();
+        self.documents.held.load_provisional()?;
         Ok(())
     }
 }

@@ -20,6 +20,7 @@ impl Held {
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let Some(statements) = self.catalog.forget(scope) else { return Ok(()) };
         self.missing.forget(scope);
+        self.provisional.forget(scope);
         self.authority.forget_forks(scope);
         statements.iter().for_each(|statement| self.authority.remove(statement));
         let position = self.log.assigned();

@@ -133,8 +133,9 @@ impl Admission {
         tracing::warn!(%scope, by = header.by, reason = header.reason, "a site was decommissioned: what is held of it is dropped");
         documents.rebuild_documents()?;
         if !documents.held.log.staged().is_empty() {
-            documents.held.log.commit()?;
+            documents.held.commit_log_early()?;
         }
+        documents.held.provisional.forget(&scope);
         documents.settle()?;
         let unknown = unknown_to(&documents.held, &scope, record, header.time_ms)?;
         for change in unknown.iter().flat_map(|unknown| &unknown.changes) {
