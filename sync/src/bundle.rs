@@ -18,10 +18,13 @@
 //! head   = 1 | fleet [32] | purpose | key [32] | node | boot [16] | made, in ms, varint | position varint
 //!          | certificates
 //! scope  = 2 | name | vector | of each chain in it, the seq from which events follow, varint
-//! record = 3 | name | value                                   only in snapshots
+//! record = 3 | name | value                                   in snapshots, and for provisional events
 //! events = 4 | a body as in event frames: see proto's codec    each builds on the one before
 //! end    = 5 | events varint | signature [64] of the maker's key over the hash of everything before
 //! ```
+//!
+//! A maker that is catching up adds the record `provisional`, whose value is the boundary of its complete state as a
+//! watermark, or empty if that is too large. Older releases ignore it.
 //!
 //! Parts follow the order of their types. A file has one head and one end, and lists each scope once. A check
 //! reveals a flipped bit, and a part that is missing, repeated or from another file. The parts before the
@@ -72,6 +75,8 @@ pub const RECORDS_MAX: usize = 32;
 pub const RECORD_NAME_BYTES_MAX: usize = 64;
 /// See [`RECORDS_MAX`].
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
+/// Name of the record that lists the maker's provisional events.
+pub const PROVISIONAL_RECORD: &str = "provisional";
 /// Longest name in a head, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 const CHECK_BYTES: usize = 16;

@@ -32,6 +32,9 @@
 //! from there. A sender that cannot show the past of its events is at fault. A node also asks in this way for what its
 //! own store lost: see [`Engine::ask_for_missing`].
 //!
+//! Hub events are provisional until the receiver holds a whole state of their source. A flag on the last frame of events
+//! usually says so, and otherwise the receiver requests a watermark: see [`driftless_core::replica::Replica::complete`].
+//!
 //! Hubs also tell each other which sites they have sessions with: see [`presence`]. They add which of these are behind:
 //! see [`SiteLag`]. Nodes of one site tell each other whether they have a session with a hub.
 //!
@@ -139,7 +142,7 @@ pub mod status;
 mod this_node;
 
 pub use engine::status::footprint::Footprint;
-pub use engine::{Engine, EngineConfig, Input, Output};
+pub use engine::{Engine, EngineConfig, Input, Output, RequiredScopes};
 pub use frame::inquiry::{Answer, Bits, Question, SiteReach};
 pub use frame::inquiry::{Backlog, Delivery, EventPlace, PeerDelivery};
 pub use interest::{Class, Interest, PeerId, PeerInfo, PeerKind};

@@ -23,6 +23,7 @@
 mod capacity;
 mod checkers;
 mod churn;
+mod complete_states;
 mod fault;
 mod follow;
 mod network;
@@ -179,6 +180,7 @@ fn idle_and_reconnect(world: &mut World) -> Result<u64, Broken> {
     // Pending announcements, acknowledgements and reconnects must finish first.
     world.run_until(world.now + IDLE_MS)?;
     checkers::convergence(world)?;
+    complete_states::all_confirmed(&world.nodes, world.elapsed_ms())?;
     checkers::status(world)?;
     checkers::presence(world)?;
     checkers::claims::all_sites_synced(world)?;

@@ -8,15 +8,17 @@ use std::collections::VecDeque;
 
 use driftless_core::event::codec::Writer;
 use driftless_core::event::pack::Pack;
+use driftless_core::event::watermark::Watermark;
 use driftless_core::log::Entry;
+use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
 use super::{
-    CHECK_BYTES, END, EVENTS, HEAD, Head, MAGIC, Outline, RECORD, Record, SCOPE, VERSION, check, hasher,
-    signed,
+    CHECK_BYTES, END, EVENTS, HEAD, Head, MAGIC, Outline, PROVISIONAL_RECORD, RECORD, RECORD_BYTES_MAX,
+    Record, SCOPE, VERSION, check, hasher, signed,
 };
-use crate::proto::frame::codec::{Codec, Prefix};
+use crate::proto::frame::codec::{Backlog, Codec, Prefix};
 
 /// Approximate bytes of log in one part.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -59,6 +61,24 @@ impl Exporter {
             written: 0,
             over: false,
         }
+    }
+
+    /// Tells the importer which events of the bundle are provisional here, so that it does not confirm them.
+    ///
+    /// The replica must not have changed since the outlines were created.
+    #[must_use]
+    pub fn noting_provisional(mut self, replica: &Replica) -> Self {
+        let is_listed =
+            |scope: &Scope| self.outlines.binary_search_by(|outline| outline.scope.cmp(scope)).is_ok();
+        let boundary: Watermark =
+            replica.provisional_boundary().iter().filter(|(scope, ..)| is_listed(scope)).collect();
+        if !boundary.is_empty() {
+            let mut writer = Writer::default();
+            boundary.encode(&mut writer);
+            let value = if writer.bytes.len() <= RECORD_BYTES_MAX { writer.bytes } else { vec![] };
+            self.records.push_back(Record { name: PROVISIONAL_RECORD.to_owned(), value });
+        }
+        self
     }
 
     /// Returns the next bytes of the file, which may be empty, or `None` after its end.
@@ -124,7 +144,7 @@ impl Exporter {
             let pack = Pack::of(entries.into_iter().map(|entry| (&outline.scope, entry)));
             let body = self.codec.encode(&pack, &self.prefix);
             self.part(EVENTS, out, |writer| {
-                writer.byte(body.flags(true));
+                writer.byte(body.flags(Backlog::More));
                 writer.fixed(&body.bytes[1..]);
             });
             self.prefix = body.next;

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::event::ChainId;
+use driftless_core::event::codec::Reader;
 use driftless_core::event::pack::Unpacked;
+use driftless_core::event::watermark::Watermark;
 use driftless_core::ids::FleetId;
-use driftless_core::name::Scope;
+use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::{MergeError, Replica};
 use driftless_core::store::StoreError;
 
-use super::{Head, Outline, Part, Purpose, Receipt};
+use super::{Head, Outline, PROVISIONAL_RECORD, Part, Purpose, Receipt};
 use crate::proto::Interest;
 use crate::proto::interest::INTEREST_SCOPES_MAX;
 
@@ -98,6 +100,8 @@ pub struct Imported {
 /// The caller passes each part that [`super::Parts`] returns, and commits the replica at any time. After the
 /// last commit it asks for the outcome. Before it passes the head, the caller must check that the
 /// certificates are the maker's.
+///
+/// Hub events stay provisional until the signed end of the file confirms them: see [`Importer::watermark`].
 #[derive(Debug)]
 pub struct Importer {
     interest: Interest,
@@ -106,6 +110,8 @@ pub struct Importer {
     counts: Imported,
     parted: BTreeSet<Scope>,
     is_authentic: bool,
+    /// The boundary of the maker's complete state; `None` if the maker could not describe it.
+    boundary: Option<Watermark>,
 }
 
 impl Importer {
@@ -118,6 +124,7 @@ impl Importer {
             counts: Imported::default(),
             parted: BTreeSet::new(),
             is_authentic: false,
+            boundary: Some(Watermark::default()),
         }
     }
 
@@ -136,13 +143,53 @@ impl Importer {
         match part {
             Part::Head(head) => self.begin(*head, replica),
             Part::Scope(outline) => self.outline(outline, replica),
-            Part::Record(_) => Ok(()),
+            Part::Record(record) => {
+                if record.name == PROVISIONAL_RECORD {
+                    self.boundary = Watermark::decode(&mut Reader::new(&record.value)).ok();
+                }
+                Ok(())
+            }
             Part::Events(records) => self.events(records, replica),
             Part::End { .. } => {
                 self.is_authentic = true;
+                let watermark = self.watermark().unwrap_or_default();
+                if watermark.iter().all(|(scope, chain, seq)| replica.has_reached(scope, &chain, seq)) {
+                    replica.confirm(&watermark);
+                }
                 Ok(())
             }
         }
+    }
+
+    /// Returns the maker's complete state within this node's interest, once the parts before the events were read.
+    ///
+    /// Returns `None` if that state is not complete for this node. A bundle for another site lacks this site's holds and
+    /// overrides, and a bundle from a site lacks those of all other sites that a hub serves.
+    pub fn watermark(&self) -> Option<Watermark> {
+        let (head, boundary) = (self.head.as_ref()?, self.boundary.as_ref()?);
+        let is_whole = match (&self.interest, &head.purpose) {
+            (Interest::All, Purpose::Snapshot) => true,
+            (Interest::All, purpose) => head.maker.is_hub() && *purpose == Purpose::Hubs,
+            // A hub lists the apps that it knows the site to need. A local override may name further ones.
+            (Interest::Scopes(scopes), _) => {
+                scopes.iter().filter(|scope| Watermark::tracks_scope(scope)).all(|scope| {
+                    self.scopes.contains_key(scope)
+                        || (head.maker.is_hub() && matches!(scope.kind(), ScopeKind::Catalog { .. }))
+                })
+            }
+        };
+        let outlines = self
+            .scopes
+            .iter()
+            .filter(|(scope, _)| Watermark::tracks_scope(scope) && self.interest.contains(scope));
+        let heads = outlines.flat_map(|(scope, outline)| {
+            outline.held.iter().filter(|(chain, _)| Watermark::tracks_chain(chain)).map(
+                move |(chain, head)| {
+                    (scope, chain, head.last_place().min(boundary.get(scope, &chain).unwrap_or(u64::MAX)))
+                },
+            )
+        });
+        is_whole.then(|| heads.filter(|(.., seq)| *seq > 0).collect())
     }
 
     fn begin(&mut self, head: Head, replica: &Replica) -> Result<(), ImportError> {
@@ -180,7 +227,7 @@ impl Importer {
                 taken.push(record);
             }
         }
-        let merged = replica.merge_unpacked(taken)?;
+        let merged = replica.merge_provisional(taken)?;
         self.counts.accepted += merged.accepted;
         self.counts.duplicates += merged.duplicates;
         self.counts.void += merged.void;

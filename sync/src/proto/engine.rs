@@ -8,6 +8,8 @@
 //! | `Sessions` | the sessions, by number, key, scope and role |
 //! | `Exchange` | what this node holds, and the turns in which it sends events |
 //! | `Intake` | whom to answer after the next commit |
+//! | `Watermarks` | which complete states this node awaits from its sources |
+//! | `Responder` | which peers await a complete state from this node |
 //! | `Gate` | cuts, allowances and refusals |
 //! | `Away` | what peers held that are away |
 //! | `Teller` | leases of sites, and what other hubs know of them |
@@ -34,6 +36,9 @@ pub(super) mod status;
 #[cfg(test)]
 mod tests;
 mod uplink;
+mod watermarks;
+
+use std::collections::BTreeSet;
 
 use driftless_core::event::version_vector::Vector;
 use driftless_core::name::Scope;
@@ -51,7 +56,11 @@ use self::repair::Repair;
 use self::sessions::Sessions;
 use self::site_lag::Reporter;
 use self::uplink::Uplink;
+use self::watermarks::Watermarks;
+use self::watermarks::source::Responder;
+use super::frame::codec::Backlog;
 use super::frame::inquiry::Answer;
+use super::frame::watermark::WatermarkFrame;
 use super::frame::{Ask, Frame, Hello};
 use super::interest::{Class, PeerInfo, SessionId};
 use super::presence::Teller;
@@ -59,6 +68,7 @@ use super::reason::{Fault, Reason, Violation};
 use super::session::Session;
 use super::this_node::ThisNode;
 
+pub use self::watermarks::RequiredScopes;
 pub use super::output::Output;
 pub use super::this_node::{EngineConfig, PROTOCOL_VERSIONS, SCHEMA_VERSIONS};
 
@@ -108,6 +118,8 @@ pub struct Engine {
     pub(crate) sessions: Sessions,
     exchange: Exchange,
     intake: Intake,
+    watermarks: Watermarks,
+    responder: Responder,
     gate: Gate,
     away: Away,
     presence: Teller,
@@ -127,6 +139,8 @@ impl Engine {
             sessions: Sessions::default(),
             exchange: Exchange::new(),
             intake: Intake::default(),
+            watermarks: Watermarks::default(),
+            responder: Responder::default(),
             gate: Gate::default(),
             away: Away::default(),
             presence: Teller::default(),
@@ -141,6 +155,18 @@ impl Engine {
     /// Tells the peers of later sessions that the shell serves blobs.
     pub fn offer_blobs(&mut self) {
         self.node.offers_blobs = true;
+    }
+
+    /// Makes a site's node confirm a state only if its watermark covers the scopes that `compute` returns for it.
+    ///
+    /// The shell must keep [`Engine::required_scopes`] in the node's interest, or no watermark will cover them.
+    pub fn require_scopes(&mut self, compute: RequiredScopes) {
+        self.watermarks.require(compute);
+    }
+
+    /// Returns the scopes that the last confirmed state depends on, and those that later states are waiting for.
+    pub fn required_scopes(&self) -> &BTreeSet<Scope> {
+        self.watermarks.required_scopes()
     }
 
     /// Takes one input and appends to `out` what the shell has to do. `now_ms` grows, from any start.
@@ -177,6 +203,7 @@ impl Engine {
             Input::Committed { changed } => self.committed(&changed, replica, out)?,
         }
         self.uplink.tell(&mut self.sessions, &self.node, out);
+        self.advance_watermarks(replica, out);
         // An acknowledgement leaves only when this call returns. So bulk work goes on at the next tick.
         let limits = self.node.limits();
         let is_urgent = owed_answers || self.wants_commit();
@@ -193,20 +220,25 @@ impl Engine {
 
     /// Tells whether peers wait for a commit of the replica and [`Input::Committed`].
     pub fn wants_commit(&self) -> bool {
-        !self.intake.uncommitted().is_empty()
+        !self.intake.uncommitted().is_empty() || self.watermarks.wants_commit()
     }
 
     /// Tells when the engine needs the next [`Input::Tick`] if it gets no other input before. A time that has passed
     /// means at once, after other inputs had their turn.
     pub fn next_timeout(&self) -> Option<u64> {
         let sender = &self.exchange.sender;
-        if sender.is_ready() {
+        if sender.is_ready() || self.watermarks.wants_commit() {
             return Some(self.node.now_ms);
         }
         let sweep = (!self.sessions.is_empty()).then_some(self.sweep_at_ms);
-        let until = [self.gate.next_timeout(), self.conditions.next_timeout()];
+        let until =
+            [self.gate.next_timeout(), self.conditions.next_timeout(), self.watermarks.next_timeout()];
         let sessions = [self.sessions.next_timeout(), sender.next_timeout(), sweep];
         until.into_iter().chain(sessions).flatten().min()
+    }
+
+    fn advance_watermarks(&mut self, replica: &mut Replica, out: &mut Vec<Output>) {
+        self.watermarks.advance((&mut self.sessions, &mut self.exchange.holdings), &self.node, replica, out);
     }
 
     fn connected(&mut self, id: SessionId, peer: PeerInfo, replica: &Replica, out: &mut Vec<Output>) {
@@ -320,6 +352,8 @@ impl Engine {
                 later_ms.into_iter().for_each(|until_ms| self.exchange.sender.pause(session, until_ms));
             }
         }
+        self.watermarks.committed(changed, replica);
+        self.responder.committed(&mut self.sessions, replica, out);
         self.exchange.holdings.tell_the_rest(&mut self.sessions, &self.node, replica, out);
         for id in self.intake.committed() {
             let Some(session) = self.sessions.get_mut(id) else { continue };
@@ -367,12 +401,24 @@ impl Engine {
             Frame::Vector { scope, vector, ask } => self.vector(id, &scope, (vector, ask), replica, out)?,
             Frame::Restarted { scope } => session.scopes.restarted(&scope),
             Frame::Events { body } => {
-                self.intake.events(session, (number, &body), &mut self.gate, exchange, node, replica)?;
+                let heads =
+                    self.intake.events(session, (number, &body), &mut self.gate, exchange, node, replica)?;
+                self.watermarks.events(session, (&heads, Backlog::of(&body)), node, replica)?;
             }
             Frame::Ack { through, incomplete } => {
                 session.acknowledged(through, &incomplete, exchange.holdings.vectors(), node)?;
                 exchange.sender.wake(id);
+                // A source of an older release announces no progress, and may now hold what this node relayed to it.
+                if !session.knows_watermarks() {
+                    self.watermarks.ask(session, node, replica);
+                }
             }
+            Frame::Watermark(frame) => match frame {
+                WatermarkFrame::Request(page) => self.responder.request(session, &page, node, replica, out),
+                WatermarkFrame::Response(page) => self.watermarks.response(session, &page, node)?,
+                WatermarkFrame::Unavailable => self.watermarks.unavailable(id, node)?,
+                WatermarkFrame::Advanced => self.watermarks.ask(session, node, replica),
+            },
             Frame::Covers { scopes } => {
                 scopes.iter().try_for_each(|scope| exchange.covers(session, scope, node, replica, out))?;
             }
@@ -428,6 +474,7 @@ impl Engine {
             self.exchange.greet(session, Some(&hello.interest), &self.node, replica, out);
         }
         self.uplink.begin(session, &self.node, out);
+        self.watermarks.ask(session, &self.node, replica);
         self.exchange.compare(session, hello, &listed, &self.node, replica, out)
     }
 

@@ -13,15 +13,17 @@ pub mod codec;
 mod hello;
 pub(super) mod inquiry;
 pub(super) mod presence;
+pub mod watermark;
 
 use driftless_core::event::codec::{DecodeError, Reader, Writer};
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::{Boot, FleetId};
 use driftless_core::name::Scope;
 
-use super::frame::codec::EventsBody;
+use super::frame::codec::{Backlog, EventsBody};
 use super::frame::inquiry::{Answer, Question};
 use super::frame::presence::Told;
+use super::frame::watermark::WatermarkFrame;
 use super::interest::{INTEREST_SCOPES_MAX, Interest};
 use super::reconciliation::iblt::{Cell, Item};
 
@@ -129,6 +131,8 @@ pub enum Frame {
         /// What is so.
         answer: Answer,
     },
+    /// A request for the receiver's complete state, or the sender's own.
+    Watermark(WatermarkFrame),
     /// The sender ends the session.
     Bye {
         /// Why, as a number.
@@ -152,13 +156,20 @@ impl Frame {
             Self::Answer { .. } => true,
             Self::Hello(_) | Self::Events { .. } | Self::Interest { .. } | Self::Announce(_) => false,
             Self::Presence(_) | Self::Uplink(_) | Self::Inquiry { .. } => false,
-            Self::Behind(_) | Self::Bye { .. } | Self::Unknown { .. } => false,
+            Self::Behind(_) | Self::Watermark(_) | Self::Bye { .. } | Self::Unknown { .. } => false,
         }
     }
 
     /// Whether this may tell a hub that the sender holds more events, or has other sites. [`Frame::Behind`] follows.
     pub(crate) fn outdates_behind(&self) -> bool {
-        !matches!(self, Self::Behind(_) | Self::Inquiry { .. } | Self::Answer { .. } | Self::Unknown { .. })
+        !matches!(
+            self,
+            Self::Behind(_)
+                | Self::Inquiry { .. }
+                | Self::Answer { .. }
+                | Self::Watermark(_)
+                | Self::Unknown { .. }
+        )
     }
 }
 
@@ -218,6 +229,8 @@ pub struct Hello {
     pub knows_entries: bool,
     /// Whether the sender serves blobs on a further stream. Others would never answer there.
     pub offers_blobs: bool,
+    /// Whether the sender knows [`Frame::Watermark`] and the flag `COMPLETE` of event frames.
+    pub knows_watermarks: bool,
 }
 
 /// What a node holds of a scope, in short. A peer that holds more knows what that is, if it once held the same.
@@ -257,6 +270,7 @@ const TYPE_UPLINK: u8 = 21;
 const TYPE_INQUIRY: u8 = 22;
 const TYPE_ANSWER: u8 = 23;
 const TYPE_BEHIND: u8 = 24;
+const TYPE_WATERMARK: u8 = 25;
 const CHECK_BYTES: usize = 4;
 
 /// Length in bytes of the first frame in `bytes`, its prefix included, once the prefix is there.
@@ -359,6 +373,10 @@ pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
             answer.encode(&mut body);
             TYPE_ANSWER
         }
+        Frame::Watermark(frame) => {
+            frame.encode(&mut body);
+            TYPE_WATERMARK
+        }
         Frame::Bye { code, reason } => {
             body.varint(u64::from(*code));
             body.text(clip(reason, REASON_BYTES_MAX));
@@ -369,9 +387,9 @@ pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
     envelope(number, code, &[&body.bytes])
 }
 
-/// Encodes a frame of events. Several sessions can share its body. `keep` says that the next frame may build on it.
-pub(crate) fn encode_events(number: u64, body: &EventsBody, keep: bool) -> Vec<u8> {
-    envelope(number, TYPE_EVENTS, &[&[body.flags(keep)], &body.bytes[1..]])
+/// Encodes a frame of events. Several sessions can share its body.
+pub(crate) fn encode_events(number: u64, body: &EventsBody, backlog: Backlog) -> Vec<u8> {
+    envelope(number, TYPE_EVENTS, &[&[body.flags(backlog)], &body.bytes[1..]])
 }
 
 fn envelope(number: u64, code: u8, body: &[&[u8]]) -> Vec<u8> {
@@ -478,6 +496,7 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
             Frame::Inquiry { number: reader.varint("inquiry")?, question: Question::decode(reader)? }
         }
         TYPE_ANSWER => Frame::Answer { number: reader.varint("answer")?, answer: Answer::decode(reader)? },
+        TYPE_WATERMARK => Frame::Watermark(WatermarkFrame::decode(reader)?),
         TYPE_BYE => {
             let code = u32::try_from(reader.varint("bye code")?).map_err(|_| reader.fault("bye code"))?;
             Frame::Bye { code, reason: reader.text(REASON_BYTES_MAX, "bye reason")?.to_owned() }

@@ -60,6 +60,7 @@ pub(crate) enum Phase {
         boot: Boot,
         knows_entries: bool,
         offers_blobs: bool,
+        knows_watermarks: bool,
     },
 }
 
@@ -175,6 +176,10 @@ impl Session {
         matches!(self.phase, Phase::Live { offers_blobs: true, .. })
     }
 
+    pub(crate) fn knows_watermarks(&self) -> bool {
+        matches!(self.phase, Phase::Live { knows_watermarks: true, .. })
+    }
+
     /// Tells whether both nodes want a scope and the peer may hold it.
     pub(crate) fn shares(&self, scope: &Scope, node: &ThisNode) -> bool {
         node.wants(scope) && self.takes(scope)
@@ -193,8 +198,8 @@ impl Session {
             return Err(Reason::Interest { scope, peer: kind.to_string() }.into());
         }
         let interest = hello.interest.clone();
-        let Hello { boot, knows_entries, offers_blobs, .. } = *hello;
-        let live = Phase::Live { interest, boot, knows_entries, offers_blobs };
+        let Hello { boot, knows_entries, offers_blobs, knows_watermarks, .. } = *hello;
+        let live = Phase::Live { interest, boot, knows_entries, offers_blobs, knows_watermarks };
         match std::mem::replace(&mut self.phase, live) {
             Phase::Greeting { listed, .. } => Ok(listed),
             Phase::Live { .. } => Err(Violation::Turn("hello").into()),
@@ -366,6 +371,13 @@ impl Session {
     /// Tells whether the peer said what it holds of a scope, or was found to hold what this node does.
     pub(crate) fn is_compared(&self, scope: &Scope) -> bool {
         self.is_live() && !self.scopes.stage(scope).is_comparing() && self.finding.is_none()
+    }
+
+    /// Returns whether a scope is shared, and the peer has answered this node's summary of it.
+    pub(crate) fn has_compared(&self, scope: &Scope, node: &ThisNode) -> bool {
+        self.shares(scope, node)
+            && !self.scopes.stage(scope).is_comparing()
+            && self.scopes.said(scope).is_none()
     }
 
     /// Tells whether the two sides still compare some scope.

@@ -147,7 +147,10 @@ impl Node {
         let mut config = EngineConfig::new(self.info(false), self.first_interest.clone());
         config.protocol = self.release.protocol();
         config.limits = limits;
-        let engine = Engine::new(config);
+        let mut engine = Engine::new(config);
+        if let Interest::Scopes(scopes) = self.first_interest.clone() {
+            engine.require_scopes(Box::new(move |_| scopes.clone()));
+        }
         self.run += 1;
         let left_over =
             replica.scopes().filter(|scope| !self.first_interest.contains(scope)).cloned().collect();

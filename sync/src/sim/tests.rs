@@ -24,6 +24,14 @@ fn a_calm_fleet_converges() {
     assert_eq!(report.totals.closes.len(), 0, "no node ends a session without a reason: {report:?}");
 }
 
+#[test]
+fn checker_fails_if_sites_apply_every_stored_event() {
+    let mut world = World::new(&Scenario::storm(), &Churn::default(), 1);
+    world.complete_states.sites_apply_all = true;
+    let failure = run_world(world, 1, &mut |_| {}).unwrap_err();
+    assert_eq!(failure.broken.property, "complete states", "{failure}");
+}
+
 /// A storm breaks a link every second and kills a node every three seconds, so hubs receive more duplicates.
 ///
 /// A hub fetches the events of a broken link from another peer. They arrive twice if the link had delivered

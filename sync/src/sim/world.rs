@@ -25,6 +25,7 @@ use driftless_core::testing;
 
 use self::writing::COMMIT_MS;
 use super::churn::Churn;
+use super::complete_states::CompleteStates;
 use super::follow::Follower;
 use super::network::{Arrival, Network, Partition};
 use super::node::{Acknowledged, Node, NodeId, Running};
@@ -120,6 +121,7 @@ pub(crate) struct World {
     pub(crate) thief: Option<stolen_key::Thief>,
     pub(crate) totals: Totals,
     pub(crate) follower: Follower,
+    pub(crate) complete_states: CompleteStates,
     pub(crate) before_return: Option<outage::Before>,
     /// Largest memory of the sessions at one hub.
     pub(crate) sessions_max: Footprint,
@@ -153,6 +155,7 @@ impl World {
             thief: None,
             totals: Totals::default(),
             follower: Follower::default(),
+            complete_states: CompleteStates::default(),
             before_return: None,
             sessions_max: Footprint::default(),
             disk_faults,
@@ -405,6 +408,8 @@ impl World {
         if let Some(running) = &mut self.nodes[node].running {
             running.replica.share_checked(self.checked.clone());
         }
+        self.complete_states.started(node, &self.nodes[node], self.scenario.faults.disks.is_some());
+        self.check_complete_state(node)?;
         let run = self.nodes[node].run;
         disks::keep_up_later(self, node, run);
         churn::interest::follow_later(self, node);

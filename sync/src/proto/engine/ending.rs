@@ -121,6 +121,8 @@ impl Engine {
     pub(super) fn forget(&mut self, id: SessionId, reason: &Reason, silent_ms: u64, out: &mut Vec<Output>) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.intake.forget(id);
+        self.watermarks.forget(id);
+        self.responder.forget(id);
         self.reporter.forget(id, &mut self.sessions);
         self.exchange.sender.forget(&session);
         self.runs_changed(session.peer.key);

@@ -107,6 +107,7 @@ impl Exchange {
             holdings,
             knows_entries: true,
             offers_blobs: node.offers_blobs,
+            knows_watermarks: true,
         };
         session.send(&Frame::Hello(hello), Class::Control, out);
         said.into_iter().for_each(|(scope, own)| session.scopes.say(&scope, own));

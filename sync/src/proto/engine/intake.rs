@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use driftless_core::event::ChainId;
 use driftless_core::event::record::Record;
+use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
 use driftless_core::replica::{MergeError, ProtocolViolation, Replica, Want};
 
@@ -50,6 +51,8 @@ impl Intake {
     }
 
     /// Takes a frame of events. `number` is that of the frame.
+    ///
+    /// Returns the heads of the chains in it that can be provisional, whether they could be merged or not.
     pub(crate) fn events(
         &mut self,
         session: &mut Session,
@@ -58,7 +61,7 @@ impl Intake {
         exchange: &mut Exchange,
         node: &ThisNode,
         replica: &mut Replica,
-    ) -> Result<(), Fault> {
+    ) -> Result<Watermark, Fault> {
         let _step = tracing::trace_span!("receive").entered();
         let records = codec::decode(replica.fleet(), body, &mut session.flow.received)?;
         let mut taken = Vec::with_capacity(records.len());
@@ -76,7 +79,12 @@ impl Intake {
             places.push(place);
         }
         let weight = allowance::weight(&session.peer, &taken);
-        let merged = match replica.merge_unpacked(taken) {
+        let heads =
+            taken.iter().map(|one| (one.record.scope(), one.record.chain(), one.record.last().last_place()));
+        let heads: Watermark = heads
+            .filter(|(scope, chain, _)| Watermark::tracks_scope(scope) && Watermark::tracks_chain(chain))
+            .collect();
+        let merged = match replica.merge_provisional(taken) {
             Ok(merged) => merged,
             Err(MergeError::Violation(ProtocolViolation::Signature(bad))) => {
                 let signed = places.into_iter().find(|place| place.chain.author == bad.author);
@@ -105,7 +113,7 @@ impl Intake {
             // What is no member is not remembered of the peer either: it could be anything.
             places.retain(|place| !refused.contains(&(place.scope.clone(), place.chain)));
             note_received(session, places, exchange, replica);
-            return Ok(());
+            return Ok(heads);
         }
         session.replies.leave_out(number)?;
         // This node took what else the frame carried, and the peer cannot know.
@@ -118,7 +126,7 @@ impl Intake {
                 want;
             session.replies.ask_again(scope);
         }
-        Ok(())
+        Ok(heads)
     }
 }
 

@@ -47,6 +47,8 @@ impl Engine {
         for id in self.sessions.ids_of(|_| true) {
             self.tell_interest(id, &added, &removed, replica, out);
         }
+        self.watermarks.interest_changed(&removed);
+        self.advance_watermarks(replica, out);
         Ok(())
     }
 
@@ -87,6 +89,7 @@ impl Engine {
     ) -> Result<(), Fault> {
         let Some(session) = self.sessions.get_mut(id) else { return Ok(()) };
         let added = session.change_interest(added, removed, &self.node)?;
+        self.watermarks.ask(session, &self.node, replica);
         removed.iter().for_each(|scope| self.sessions.unsubscribe(id, scope));
         for (scope, held) in added.iter().filter(|(scope, _)| self.node.wants(scope)) {
             self.sessions.subscribe(id, scope);

@@ -4,6 +4,7 @@
 mod asking;
 mod behind;
 mod bulk;
+mod catching_up;
 mod corpus;
 mod dark;
 mod decommission;
@@ -163,7 +164,7 @@ fn a_site_cannot_push_into_another_sites_state() {
     let session = world.session(hub, thief);
     let body = Codec::default().encode(&Pack::of([(&scope, &entry)].into_iter()), &Prefix::default());
     let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
-    let bytes = frame::encode_events(number, &body, false);
+    let bytes = frame::encode_events(number, &body, Backlog::Drained);
     world.input(hub, Input::Frame { session, bytes });
     assert!(world.reason(hub, thief).contains("sites/acme/store-2 is outside this session"));
 }
@@ -516,6 +517,7 @@ fn frames_out_of_turn_end_the_session() {
                 holdings: frame::Holdings::Root([0; 16]),
                 knows_entries: true,
                 offers_blobs: false,
+                knows_watermarks: true,
             };
             frame::encode(number, &Frame::Hello(hello))
         }),

@@ -3,7 +3,7 @@
 //! ```text
 //! body  = flags u8 | noise length varint | noise | plain          plain and noise: see core's pack
 //!       | flags u8 | noise length varint | noise | plain length varint | zstd frame of plain
-//! flags = 1 compressed | 2 builds on what came before | 4 the next may build on this
+//! flags = 1 compressed | 2 builds on what came before | 4 the next may build on this | 8 complete
 //! ```
 //! While a peer is being filled, its frames build on each other: the end of each is a prefix for the compression of the
 //! next. So small frames compress almost as well as one large one. Both sides have that end in hand anyway. The sender
@@ -30,6 +30,7 @@ const COMPRESS_LEVEL: i32 = 3;
 const COMPRESSED: u8 = 1;
 const BUILDS: u8 = 2;
 const KEEP: u8 = 4;
+const COMPLETE: u8 = 8;
 /// Largest pack for a context that is used again, in bytes. A context grows with its input, and an edge keeps it.
 const REUSED_BYTES_MAX: usize = 4 << 10;
 
@@ -48,6 +49,32 @@ pub(crate) struct Prefix {
     pub(crate) serial: u64,
 }
 
+/// What the sender of a frame of events still has to send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Backlog {
+    /// More events follow, and may build on this frame.
+    More,
+    /// The send queue is empty.
+    Drained,
+    /// The receiver has been sent the sender's whole configuration state, and none of that is provisional.
+    Complete {
+        /// Whether other events follow, such as entries.
+        has_more: bool,
+    },
+}
+
+impl Backlog {
+    /// Reads the flags of a body.
+    pub(crate) fn of(body: &[u8]) -> Self {
+        let flags = body.first().copied().unwrap_or_default();
+        match (flags & COMPLETE != 0, flags & KEEP != 0) {
+            (true, has_more) => Self::Complete { has_more },
+            (false, true) => Self::More,
+            (false, false) => Self::Drained,
+        }
+    }
+}
+
 /// An encoded body, ready for any number of sessions at the same place.
 #[derive(Debug, Clone)]
 pub(crate) struct EventsBody {
@@ -59,8 +86,14 @@ pub(crate) struct EventsBody {
 
 impl EventsBody {
     /// The flags of the frame.
-    pub(crate) fn flags(&self, keep: bool) -> u8 {
-        self.bytes[0] | if keep { KEEP } else { 0 }
+    pub(crate) fn flags(&self, backlog: Backlog) -> u8 {
+        self.bytes[0]
+            | match backlog {
+                Backlog::More => KEEP,
+                Backlog::Drained => 0,
+                Backlog::Complete { has_more: true } => COMPLETE | KEEP,
+                Backlog::Complete { has_more: false } => COMPLETE,
+            }
     }
 }
 
@@ -96,7 +129,7 @@ impl Codec {
 pub(crate) fn decode(fleet: FleetId, body: &[u8], prefix: &mut Prefix) -> Result<Vec<Unpacked>, DecodeError> {
     let mut reader = Reader::new(body);
     let flags = reader.byte("events encoding")?;
-    if flags > COMPRESSED | BUILDS | KEEP {
+    if flags > COMPRESSED | BUILDS | KEEP | COMPLETE {
         return Err(reader.fault("events encoding"));
     }
     let noise = reader.blob(EVENTS_BYTES_MAX, "events noise")?.to_vec();

@@ -32,12 +32,9 @@ pub(super) fn encode(body: &mut Writer, hello: &Hello) {
         }
     }
     // Nodes of the first release skip what follows here.
-    if hello.knows_entries || hello.offers_blobs {
-        body.byte(hello.knows_entries.into());
-    }
-    if hello.offers_blobs {
-        body.byte(1);
-    }
+    let capabilities = [hello.knows_entries, hello.offers_blobs, hello.knows_watermarks];
+    let length = capabilities.iter().rposition(|has| *has).map_or(0, |last| last + 1);
+    capabilities[..length].iter().for_each(|has| body.byte((*has).into()));
 }
 
 pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
@@ -65,5 +62,16 @@ pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
     };
     let knows_entries = reader.remaining() > 0 && reader.byte("hello entries")? == 1;
     let offers_blobs = reader.remaining() > 0 && reader.byte("hello blobs")? == 1;
-    Ok(Hello { protocol, schema, fleet, boot, interest, holdings, knows_entries, offers_blobs })
+    let knows_watermarks = reader.remaining() > 0 && reader.byte("hello watermarks")? == 1;
+    Ok(Hello {
+        protocol,
+        schema,
+        fleet,
+        boot,
+        interest,
+        holdings,
+        knows_entries,
+        offers_blobs,
+        knows_watermarks,
+    })
 }

@@ -11,6 +11,7 @@ use driftless_core::ids::{Author, EventId};
 use proptest::prelude::*;
 
 use super::codec::{Codec, Prefix};
+use super::watermark::WatermarkPage;
 use super::*;
 
 const HELD: Held = Held { events: 300, digest: [9; 16] };
@@ -39,8 +40,24 @@ fn hello(scopes: &[&str]) -> Hello {
         holdings: Holdings::Scopes(vec![HELD; scopes.len()]),
         knows_entries: false,
         offers_blobs: false,
+        knows_watermarks: false,
     }
 }
+
+fn page(is_last: bool) -> WatermarkPage {
+    let scopes = [scope("profiles/acme"), scope("sites/acme/store-1")];
+    let heads: Vec<_> = vector().iter().collect();
+    let chains =
+        scopes.iter().flat_map(|scope| heads.iter().map(move |(chain, head)| (scope, *chain, head.seq)));
+    WatermarkPage { chains: chains.collect(), is_last }
+}
+
+const BACKLOGS: [Backlog; 4] = [
+    Backlog::More,
+    Backlog::Drained,
+    Backlog::Complete { has_more: false },
+    Backlog::Complete { has_more: true },
+];
 
 /// One of each kind, but events.
 pub(in crate::proto) fn frames() -> Vec<Frame> {
@@ -54,6 +71,7 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
         Frame::Hello(Hello { interest: Interest::All, holdings: Holdings::Root([3; 16]), ..hello(&[]) }),
         Frame::Hello(Hello { knows_entries: true, ..hello(&["fleet"]) }),
         Frame::Hello(Hello { knows_entries: true, offers_blobs: true, ..hello(&["fleet"]) }),
+        Frame::Hello(Hello { knows_entries: true, knows_watermarks: true, ..hello(&["fleet"]) }),
         Frame::Vector { scope: scope("fleet"), vector: vector(), ask: Ask::Reply },
         Frame::Vector { scope: scope("profiles/acme"), vector: Vector::default(), ask: Ask::Restart },
         Frame::Restarted { scope: scope("fleet") },
@@ -75,6 +93,10 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
         Frame::Behind(Some(vec![])),
         Frame::Behind(None),
         Frame::Uplink(true),
+        Frame::Watermark(WatermarkFrame::Request(page(false))),
+        Frame::Watermark(WatermarkFrame::Response(page(true))),
+        Frame::Watermark(WatermarkFrame::Unavailable),
+        Frame::Watermark(WatermarkFrame::Advanced),
         Frame::Bye { code: 7, reason: "cut by operator".into() },
     ]
 }
@@ -88,10 +110,10 @@ fn every_frame_comes_back_as_it_was_sent() {
     }
     let pack = Pack { plain: vec![1; 500], noise: vec![2; 3] };
     let body = Codec::default().encode(&pack, &Prefix::default());
-    for keep in [false, true] {
-        let (number, frame) = decode(&encode_events(5, &body, keep)).unwrap();
+    for backlog in BACKLOGS {
+        let (number, frame) = decode(&encode_events(5, &body, backlog)).unwrap();
         let Frame::Events { body: received } = frame else { panic!("{frame:?}") };
-        assert_eq!((number, received[0]), (5, body.flags(keep)));
+        assert_eq!((number, Backlog::of(&received)), (5, backlog));
         assert_eq!(received[1..], body.bytes[1..]);
     }
 }

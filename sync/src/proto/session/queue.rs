@@ -2,10 +2,11 @@
 //!
 //! The log holds the events themselves. So a peer that lags costs a cursor for each scope.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use driftless_core::event::ChainId;
+use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
 
 use crate::proto::frame::inquiry::EventPlace;
@@ -39,6 +40,14 @@ pub(crate) struct Queue {
     pending: BTreeMap<Scope, Cursor>,
     /// Hub to hub: scopes that wait until announcements are due, as another hub may be sending them.
     held_back: BTreeMap<Scope, Cursor>,
+    /// Hub to hub: scopes of which configuration was left to a third hub to deliver.
+    pub(crate) left_to_others: BTreeSet<Scope>,
+    /// The log position of the last watermark that the peer was given.
+    watermark: u64,
+    /// Whether some scope may still be queued from before that position.
+    has_overdue: bool,
+    /// Whether the next read goes to such a scope.
+    is_overdue_turn: bool,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
 }
@@ -57,11 +66,34 @@ impl Queue {
         let cursor = self.pending.entry(scope.clone()).or_insert(Cursor { after, all_until });
         cursor.after = cursor.after.min(after);
         cursor.all_until = cursor.all_until.max(all_until);
+        self.has_overdue |= cursor.after < self.watermark;
     }
 
-    /// Gives the most urgent scope.
-    pub(crate) fn next(&self) -> Option<(Scope, Cursor)> {
-        self.pending.first_key_value().map(|(scope, cursor)| (scope.clone(), *cursor))
+    /// Returns the scope to read next: usually the most urgent one.
+    ///
+    /// Every other read goes to events that the peer's watermark awaits. Otherwise continuous writes to profiles would
+    /// starve the site's own scope on a thin link, and the peer would never hold a complete state.
+    pub(crate) fn next(&mut self) -> Option<(Scope, Cursor)> {
+        self.is_overdue_turn = !self.is_overdue_turn;
+        let mut overdue = None;
+        if self.has_overdue && self.is_overdue_turn {
+            let is_overdue = |(scope, cursor): &(&Scope, &Cursor)| {
+                cursor.after < self.watermark && (Watermark::tracks_scope(scope) || **scope == Scope::fleet())
+            };
+            overdue = self.pending.iter().find(is_overdue);
+            self.has_overdue = overdue.is_some();
+        }
+        overdue.or(self.pending.first_key_value()).map(|(scope, cursor)| (scope.clone(), *cursor))
+    }
+
+    /// Gives the events up to a log position their share of the link, because the peer's watermark awaits them.
+    pub(crate) fn drain_until(&mut self, position: u64) {
+        (self.watermark, self.has_overdue) = (position, true);
+    }
+
+    /// Returns whether a scope with configuration is queued or held back.
+    pub(crate) fn has_configuration(&self) -> bool {
+        self.pending.keys().chain(self.held_back.keys()).any(Watermark::tracks_scope)
     }
 
     /// Notes how far a scope was read: up to a place, or to the end of the log.
@@ -93,6 +125,7 @@ impl Queue {
     pub(crate) fn release(&mut self) -> bool {
         let is_any = !self.held_back.is_empty();
         self.pending.append(&mut self.held_back);
+        self.has_overdue |= is_any;
         is_any
     }
 

@@ -239,6 +239,11 @@ impl Scopes {
         noted.said.take().or_else(|| noted.told.take())
     }
 
+    /// Returns whether the peer has yet to answer this node's summary or vector of a scope.
+    pub(crate) fn awaits_answer(&self, scope: &Scope) -> bool {
+        self.noted.get(scope).is_some_and(|noted| noted.said.is_some() || noted.told.is_some())
+    }
+
     /// Tells whether this node awaits an answer to anything that it told the peer.
     #[cfg(test)]
     pub(crate) fn is_unanswered(&self) -> bool {
@@ -396,6 +401,11 @@ impl Scopes {
             self.refused.extend(chains.iter().cloned());
         }
         is_known
+    }
+
+    /// Returns whether this node has refused events of a chain in this session.
+    pub(crate) fn is_refused(&self, scope: &Scope, chain: ChainId) -> bool {
+        !self.refused.is_empty() && self.refused.contains(&(scope.clone(), chain))
     }
 
     /// Tells whether the peer holds more of a scope than `own`, besides what this node refuses.

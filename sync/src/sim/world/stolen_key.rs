@@ -3,9 +3,10 @@
 //! Nodes accept these events, even after they learn of the revocation. In the end none of the events has
 //! effect.
 
+use driftless_core::event::pack::Pack;
 use driftless_core::ids::{Author, Boot};
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::{ChangeRequest, MergeError, Replica, Write, WriteError};
+use driftless_core::replica::{ChangeRequest, MergeError, ProtocolViolation, Replica, Write, WriteError};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
 use serde_json::json;
@@ -82,8 +83,9 @@ fn hand_over<A: driftless_core::store::Store, B: driftless_core::store::Store>(
     scope: &Scope,
 ) -> Result<u64, MergeError> {
     let read = from.log(scope, 0, usize::MAX)?;
-    let records: Vec<_> = read.entries.iter().map(|entry| entry.bytes.clone()).collect();
-    Ok(to.merge(&records)?.accepted)
+    let pack = Pack::of(read.entries.iter().map(|entry| (scope, entry)));
+    let records = pack.records(from.fleet()).map_err(ProtocolViolation::from)?;
+    Ok(to.merge_provisional(records)?.accepted)
 }
 
 /// Revokes the stolen key at the first hub, which has the authority's key. Repeats this if the hub forgets

@@ -12,6 +12,8 @@ use crate::sim::report::Broken;
 
 /// Duration of a commit.
 pub(super) const COMMIT_MS: std::ops::Range<u64> = 1..6;
+/// Most sites of a fleet in which every commit is checked for complete states.
+const SITES_CHECKED_MAX: usize = 16;
 
 impl World {
     pub(super) fn commit(&mut self, node: NodeId, run: u64) -> Result<(), Broken> {
@@ -38,8 +40,22 @@ impl World {
         for (scope, seq, written) in durable.collect::<Vec<_>>() {
             self.acknowledge(node, (scope, chain, seq), written);
         }
+        self.check_complete_state(node)?;
         self.note(2, node, &committed.position.to_le_bytes());
         self.feed(node, Input::Committed { changed: committed.scopes.into_iter().collect() })
+    }
+
+    /// Checks what a node applies or offers now. Large fleets skip this, because it costs all scopes.
+    pub(super) fn check_complete_state(&mut self, node: NodeId) -> Result<(), Broken> {
+        if self.scenario.sites > SITES_CHECKED_MAX {
+            return Ok(());
+        }
+        let at_ms = self.elapsed_ms();
+        let is_open = |connection: u64| {
+            let ends = self.network.connections.get(&connection).into_iter().flat_map(|found| found.ends);
+            ends.into_iter().any(|end| end.node == node && end.open)
+        };
+        self.complete_states.check((node, &self.nodes), is_open, at_ms)
     }
 
     /// Acknowledges a write as durable.

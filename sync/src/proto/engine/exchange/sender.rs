@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::event::ChainId;
 use driftless_core::event::pack::Pack;
 use driftless_core::event::version_vector::Vector;
+use driftless_core::event::watermark::Watermark;
 use driftless_core::log::{Entry, LogRead};
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
@@ -15,8 +16,8 @@ use driftless_core::store::StoreError;
 
 use crate::proto::engine::sessions::Sessions;
 use crate::proto::frame;
-use crate::proto::frame::codec::{Codec, EVENTS_BYTES_MAX, EventsBody, Prefix};
-use crate::proto::interest::{Class, SessionId};
+use crate::proto::frame::codec::{Backlog, Codec, EVENTS_BYTES_MAX, EventsBody, Prefix};
+use crate::proto::interest::{Class, Interest, SessionId};
 use crate::proto::output::Output;
 use crate::proto::session::Session;
 use crate::proto::session::queue::{Cursor, Places};
@@ -216,6 +217,14 @@ impl Sender {
             let held = session.scopes.known_of(&scope).map(|known| known.held.clone()).unwrap_or_default();
             let via = if session.is_hub() { self.via_hubs.get(&scope) } else { None };
             let chosen = choose(&read.log.entries, &held, via, cursor);
+            let is_skipped = |entry: &Entry| {
+                Watermark::tracks_chain(&entry.chain)
+                    && !held.covers(&entry.chain, entry.last_seq)
+                    && is_from_hub(entry, via, cursor)
+            };
+            if via.is_some() && Watermark::tracks_scope(&scope) && read.log.entries.iter().any(is_skipped) {
+                session.queue.left_to_others.insert(scope.clone());
+            }
             session.queue.advance(&scope, (!read.log.end).then_some(read.log.next));
             if !chosen.is_empty() {
                 bytes += chosen.iter().map(|entry| entry.bytes.len()).sum::<usize>();
@@ -228,7 +237,7 @@ impl Sender {
             let body = reads.body(&parts, &session.flow.sent, &mut self.codec);
             session.flow.compressed(bytes, body.bytes.len());
             self.counters.frames_sent += 1;
-            send_parts(session, parts, &body, node.now_ms, out);
+            send_parts(session, parts, &body, node, replica, out);
         }
         Ok(Some(cost))
     }
@@ -250,14 +259,14 @@ fn send_parts(
     session: &mut Session,
     parts: Vec<Part>,
     body: &EventsBody,
-    now_ms: u64,
+    node: &ThisNode,
+    replica: &Replica,
     out: &mut Vec<Output>,
 ) {
     let Some(class) = parts.first().map(|part| Class::from(&part.scope)) else { return };
     // As long as there is more to send, the next frame builds on this one.
     let keep = !session.queue.pending().is_empty();
     session.flow.sent = if keep { body.next.clone() } else { Prefix::default() };
-    let bytes = frame::encode_events(session.next_sent, body, keep);
     let mut heads = Vec::with_capacity(parts.len());
     for part in parts {
         let places: Places = part.entries.iter().map(|entry| (entry.chain, entry.last_seq)).collect();
@@ -266,7 +275,36 @@ fn send_parts(
         }
         heads.push((part.scope, places));
     }
-    session.send_events(bytes, heads, (class, now_ms), out);
+    let backlog = match (has_sent_all(session, node, replica), keep) {
+        (true, has_more) => Backlog::Complete { has_more },
+        (false, true) => Backlog::More,
+        (false, false) => Backlog::Drained,
+    };
+    let bytes = frame::encode_events(session.next_sent, body, backlog);
+    session.send_events(bytes, heads, (class, node.now_ms), out);
+}
+
+/// Returns whether the peer has been sent all configuration that the two share, and none of it is provisional here.
+fn has_sent_all(session: &mut Session, node: &ThisNode, replica: &Replica) -> bool {
+    let is_unsent = session.is_comparing() || session.root_differs || session.queue.has_configuration();
+    if is_unsent || !session.knows_watermarks() || (session.is_hub() && !node.is_hub()) {
+        return false;
+    }
+    let scopes = &session.scopes;
+    let is_sent = |scope: &Scope| {
+        let held = scopes.known_of(scope).map(|known| &known.held);
+        replica.complete_heads(scope).all(|(chain, seq)| held.is_some_and(|held| held.covers(&chain, seq)))
+    };
+    let is_provisional = |scope: &Scope| replica.provisional_boundary().has_scope(scope);
+    // A scope stays listed while it has provisional events, since those are not among the complete heads.
+    session.queue.left_to_others.retain(|scope| is_provisional(scope) || !is_sent(scope));
+    let shares_provisional = match session.interest() {
+        Some(Interest::Scopes(listed)) => replica.is_catching_up() && listed.iter().any(is_provisional),
+        Some(Interest::All) | None => replica.is_catching_up(),
+    };
+    // A site's node adds scopes during a session, and has queued nothing of them until the peer has answered.
+    let mut own = node.config.interest.listed().filter(|scope| session.takes(scope));
+    !shares_provisional && session.queue.left_to_others.is_empty() && own.all(is_sent)
 }
 
 /// What one frame carries of one scope.
@@ -333,12 +371,15 @@ fn choose<'a>(
     via_hubs: Option<&BTreeMap<ChainId, u64>>,
     cursor: Cursor,
 ) -> Vec<&'a Entry> {
-    let from_hub = |entry: &Entry| {
-        via_hubs.is_some_and(|via| via.get(&entry.chain).is_some_and(|seq| *seq >= entry.last_seq))
-    };
-    let elsewhere = |entry: &Entry| entry.last > cursor.all_until && from_hub(entry);
-    let lacks = |entry: &&Entry| !held.covers(&entry.chain, entry.last_seq) && !elsewhere(entry);
+    let lacks =
+        |entry: &&Entry| !held.covers(&entry.chain, entry.last_seq) && !is_from_hub(entry, via_hubs, cursor);
     entries.iter().filter(lacks).collect()
+}
+
+/// Returns whether an entry came from another hub, which is expected to deliver it to the peer too.
+fn is_from_hub(entry: &Entry, via_hubs: Option<&BTreeMap<ChainId, u64>>, cursor: Cursor) -> bool {
+    let last_seq = via_hubs.and_then(|via| via.get(&entry.chain));
+    entry.last > cursor.all_until && last_seq.is_some_and(|seq| *seq >= entry.last_seq)
 }
 
 fn next_session(id: SessionId) -> SessionId {

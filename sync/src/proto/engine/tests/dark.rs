@@ -185,14 +185,10 @@ fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_onc
         for _ in 0..frames {
             year.world.step();
         }
-        // What was under way is lost, and what was not durable.
-        year.world.waiting.clear();
+        // What was under way to and from the edge is lost, and what was not durable.
         let disk = year.world.nodes[year.edge].replica.store().fork();
-        if year.world.is_connected(year.edge, hub)
-            || year.world.links.keys().any(|(node, _)| *node == year.edge)
-        {
-            year.world.disconnect(year.edge, hub, "power lost");
-        }
+        year.world.disconnect(year.edge, hub, "power lost");
+        year.world.run();
         year.restart(disk);
     }
     let world = &year.world;

@@ -30,7 +30,7 @@ fn pack(entries: &[(Scope, Entry)]) -> Pack {
 
 /// The body as it stands in a frame.
 fn on_the_wire(body: &EventsBody, keep: bool) -> Vec<u8> {
-    [&[body.flags(keep)], &body.bytes[1..]].concat()
+    [&[body.flags(if keep { Backlog::More } else { Backlog::Drained })], &body.bytes[1..]].concat()
 }
 
 #[test]

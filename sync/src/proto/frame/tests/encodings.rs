@@ -35,9 +35,9 @@ fn frames_keep_their_encodings() {
 }
 
 /// Returns frames whose events are too few for compression. Its bytes may differ between versions of zstd.
-fn events() -> [(&'static str, Vec<u8>); 2] {
+fn events() -> [(&'static str, Vec<u8>); 4] {
     let body = Codec::default().encode(&Pack { plain: vec![1; 30], noise: vec![2; 3] }, &Prefix::default());
-    [true, false].map(|keep| ("events", encode_events(300, &body, keep)))
+    BACKLOGS.map(|backlog| ("events", encode_events(300, &body, backlog)))
 }
 
 fn name(frame: &Frame) -> &'static str {
@@ -59,6 +59,7 @@ fn name(frame: &Frame) -> &'static str {
         Frame::Uplink(_) => "uplink",
         Frame::Inquiry { .. } => "inquiry",
         Frame::Answer { .. } => "answer",
+        Frame::Watermark(_) => "watermark",
         Frame::Bye { .. } => "bye",
         Frame::Unknown { .. } => "unknown",
     }

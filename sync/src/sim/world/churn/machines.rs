@@ -63,7 +63,7 @@ fn through_snapshot(
         certificates: vec![],
     };
     let outlines = old.scopes().map(|scope| Outline::of(&old, scope, &Vector::default())).collect();
-    let mut exporter = Exporter::new(head, outlines, vec![]);
+    let mut exporter = Exporter::new(head, outlines, vec![]).noting_provisional(&old);
     let (mut parts, mut importer) = (Parts::default(), Importer::new(Interest::All));
     while let Some(bytes) = exporter.step(&old)? {
         parts.push(&bytes);

@@ -93,16 +93,17 @@ pub(crate) fn as_understood(bytes: Vec<u8>, [sender, receiver]: [Release; 2]) ->
     if (sender, receiver) == (Release::This, Release::This) {
         return bytes;
     }
-    match (frame::decode(&bytes), sender) {
-        (Ok((number, Frame::Hello(hello))), Release::First) => {
-            frame::encode(number, &Frame::Hello(Hello { knows_entries: false, ..hello }))
+    let has_first = sender.min(receiver) == Release::First;
+    match frame::decode(&bytes) {
+        Ok((number, Frame::Hello(hello))) => {
+            let schema = if sender == Release::Later { (1, SCHEMA_VERSION + 1) } else { hello.schema };
+            let knows_entries = sender != Release::First;
+            frame::encode(
+                number,
+                &Frame::Hello(Hello { schema, knows_entries, knows_watermarks: !has_first, ..hello }),
+            )
         }
-        (Ok((number, Frame::Hello(hello))), Release::Later) => {
-            frame::encode(number, &Frame::Hello(Hello { schema: (1, SCHEMA_VERSION + 1), ..hello }))
-        }
-        (Ok((number, Frame::Behind(_))), _) if sender.min(receiver) == Release::First => {
-            frame::encode(number, &UNKNOWN)
-        }
+        Ok((number, Frame::Behind(_))) if has_first => frame::encode(number, &UNKNOWN),
         _ => bytes,
     }
 }

@@ -100,6 +100,7 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
             holdings: Holdings::Scopes(vec![Held::default(); stage.world.nodes.len()]),
             knows_entries: true,
             offers_blobs: false,
+            knows_watermarks: true,
         })]
     }),
     ("speaks as if it were a hub, of presence", Ends("out of turn"), |_| {
@@ -207,7 +208,7 @@ fn events_frame(stage: &Stage, number: u64) -> Vec<u8> {
     let profiles = scope("profiles/acme");
     let entries = replica.log(&profiles, 0, usize::MAX).unwrap().entries;
     let pack = Pack::of(entries.iter().map(|entry| (&profiles, entry)));
-    frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), false)
+    frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), Backlog::Drained)
 }
 
 /// Every position of a frame of every kind, with one bit and with all of them the other way.

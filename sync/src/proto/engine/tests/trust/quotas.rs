@@ -20,7 +20,7 @@ fn forged_profile(number: u64) -> Vec<u8> {
     let scope = profiles();
     let entries = rogue.log(&profiles(), 0, usize::MAX).unwrap().entries;
     let pack = Pack::of(entries.iter().map(|entry| (&scope, entry)));
-    frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), false)
+    frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), Backlog::Drained)
 }
 
 #[test]
@@ -71,7 +71,8 @@ fn a_forged_signature_is_noted_as_what_it_says() {
     let session = world.session(hub, rogue);
     let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
     let pack = Pack::of(entries.iter().take(1).map(|entry| (&scope, entry)));
-    let bytes = frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), false);
+    let bytes =
+        frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), Backlog::Drained);
     world.input(hub, Input::Frame { session, bytes });
     let rows = world.nodes[hub].engine.refused().rows();
     let claimed = Claimed { author: testing::author(STORE_1), is_proven: false };

@@ -1,0 +1,109 @@
+//! Infers the complete state of a source that knows no watermarks.
+//!
+//! Such a source has sent its whole state when its send queue is empty, and there are two signs of that. A frame of
+//! events tells the decompressor whether more frames follow. And where no such frame comes, for example after a
+//! restart, the node sends a *probe*: a request for the version vector of `fleet`. Frames arrive in order, so an
+//! answer without events before it shows that none were on their way, however slow the link is.
+//!
+//! Neither sign tells whether the source was itself catching up.
+
+use driftless_core::event::watermark::Watermark;
+use driftless_core::name::Scope;
+use driftless_core::replica::Replica;
+
+use super::transfer::{Pending, Step, Transfer};
+use crate::proto::engine::exchange::holdings::OwnHoldings;
+use crate::proto::frame::Ask;
+use crate::proto::frame::codec::Backlog;
+use crate::proto::output::Output;
+use crate::proto::session::Session;
+use crate::proto::this_node::ThisNode;
+
+/// Time without events before a probe. It exceeds the time for which hubs hold events back from each other.
+const QUIET_MS: u64 = 1_000;
+/// The same after a frame that announced more, because a rate limit can delay the next one.
+const QUIET_WITH_BACKLOG_MS: u64 = 10_000;
+
+/// Handles a merged frame of events.
+pub(super) fn events(
+    transfer: &mut Transfer,
+    session: &Session,
+    backlog: Backlog,
+    node: &ThisNode,
+    replica: &Replica,
+) {
+    if matches!(transfer.step, Step::Probing) {
+        transfer.step = Step::Idle;
+    }
+    let is_drained = backlog != Backlog::More;
+    transfer.due_ms = Some(node.now_ms + if is_drained { QUIET_MS } else { QUIET_WITH_BACKLOG_MS });
+    if is_drained && matches!(transfer.step, Step::Idle) {
+        await_known_state(transfer, session, node, replica);
+    }
+}
+
+/// Schedules a probe, unless one is scheduled already.
+pub(super) fn probe_later(transfer: &mut Transfer, node: &ThisNode) {
+    transfer.due_ms.get_or_insert(node.now_ms + QUIET_MS);
+}
+
+/// Sends a probe, unless the answer to an earlier one could be mistaken for its answer.
+pub(super) fn probe(
+    transfer: &mut Transfer,
+    session: &mut Session,
+    holdings: &mut OwnHoldings,
+    node: &ThisNode,
+    replica: &Replica,
+    out: &mut Vec<Output>,
+) {
+    let fleet = Scope::fleet();
+    transfer.due_ms = None;
+    if !session.shares(&fleet, node) {
+        return;
+    }
+    if session.is_comparing() || session.scopes.awaits_answer(&fleet) {
+        transfer.due_ms = Some(node.now_ms + QUIET_MS);
+    } else {
+        holdings.tell(session, &fleet, Ask::Reply, replica, out);
+        transfer.step = Step::Probing;
+    }
+}
+
+/// Concludes a probe that was answered without events in between.
+pub(super) fn take_probe(transfer: &mut Transfer, session: &Session, node: &ThisNode, replica: &Replica) {
+    if matches!(transfer.step, Step::Probing) && !session.scopes.awaits_answer(&Scope::fleet()) {
+        transfer.step = Step::Idle;
+        // A scope that was added since the probe may have events behind the answer.
+        if transfer.due_ms.is_none() {
+            transfer.due_ms = Some(node.now_ms + QUIET_MS);
+            await_known_state(transfer, session, node, replica);
+        }
+    }
+}
+
+/// Takes all that the source is known to hold as a watermark, unless the two nodes are still comparing.
+fn await_known_state(transfer: &mut Transfer, session: &Session, node: &ThisNode, replica: &Replica) {
+    if session.is_comparing() || session.is_unknown(node.now_ms) || session.scopes.is_owed() {
+        return;
+    }
+    let mut watermark = transfer.received.clone();
+    // A scope without notes was equal on both sides, and has not changed since.
+    for scope in replica.provisional_boundary().scopes().filter(|scope| session.has_compared(scope, node)) {
+        let own = replica.vector(scope);
+        let held = session.scopes.known_of(scope).map_or(&own, |known| &*known.acked);
+        held.iter().for_each(|(chain, head)| watermark.raise(scope, chain, head.last_place()));
+    }
+    // A hub only announces what it got from a third hub.
+    for (scope, known) in session.scopes.all_known().filter(|(scope, _)| Watermark::tracks_scope(scope)) {
+        let heads = known.acked.iter().map(|(chain, head)| (chain, head.last_place()));
+        let lacking = heads.filter(|(chain, seq)| !replica.has_reached(scope, chain, *seq));
+        lacking.for_each(|(chain, seq)| watermark.raise(scope, chain, seq));
+    }
+    let watermark =
+        watermark.iter().filter(|(_, chain, seq)| Watermark::tracks_chain(chain) && *seq > 0).collect();
+    let is_covered = |scope: &Scope| session.has_compared(scope, node);
+    transfer.step = Step::Awaiting(Pending::new(watermark, session, node, is_covered));
+    // Only a scope that the watermark leaves out calls for another one.
+    let mut shared = node.config.interest.listed().filter(|scope| session.takes(scope));
+    transfer.due_ms.take_if(|_| shared.all(is_covered));
+}

@@ -1,0 +1,152 @@
+//! Checks that a site applies only merges of complete states, and that a hub offers only such merges.
+//!
+//! The checker records every state that a node makes visible, and knows nothing of watermarks. After each commit, the
+//! node's new state must equal its previous one merged with whole states that its peers showed during their present
+//! sessions. By induction no state contains a prefix of a transfer, or what a peer held only provisionally.
+
+use std::collections::BTreeMap;
+
+use driftless_core::event::ChainId;
+use driftless_core::event::watermark::Watermark;
+use driftless_core::name::Scope;
+use driftless_core::replica::Replica;
+
+use crate::sim::node::{Node, NodeId};
+use crate::sim::report::Broken;
+use crate::sim::work::Release;
+
+/// What each node has made visible, and whose states it may have received.
+#[derive(Debug, Default)]
+pub(crate) struct CompleteStates {
+    nodes: BTreeMap<NodeId, History>,
+    /// Makes sites apply every stored event, as they would without watermarks. The check must then fail.
+    pub(crate) sites_apply_all: bool,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    /// Every visible state, oldest first.
+    states: Vec<Watermark>,
+    /// The merge of the states since the disk was last replaced.
+    merged: Watermark,
+    /// The value of [`Node::forgot`] at the last start.
+    forgot: Option<u32>,
+    /// The connections since the last check: the peer, and the index of its state when the connection opened.
+    sources: BTreeMap<u64, (NodeId, usize)>,
+}
+
+impl CompleteStates {
+    /// Notes that two nodes have connected.
+    pub(crate) fn connected(&mut self, connection: u64, ends: [NodeId; 2]) {
+        for [node, peer] in [ends, [ends[1], ends[0]]] {
+            let current = self.nodes.get(&peer).map_or(0, |peer| peer.states.len().saturating_sub(1));
+            self.nodes.entry(node).or_default().sources.insert(connection, (peer, current));
+        }
+    }
+
+    /// Takes the state of a new or replaced disk as given. `may_rot` says that the disk is the old one with damage.
+    pub(crate) fn started(&mut self, id: NodeId, node: &Node, may_rot: bool) {
+        let Some(state) = self.visible(node) else { return };
+        let history = self.nodes.entry(id).or_default();
+        if history.forgot.replace(node.forgot) != Some(node.forgot) {
+            if !may_rot {
+                history.merged = Watermark::default();
+            }
+            history.merged.join(&state);
+        }
+    }
+
+    /// Checks and records a node's state after a commit or a start. `is_open` tells which connections it still has.
+    pub(crate) fn check(
+        &mut self,
+        (id, nodes): (NodeId, &[Node]),
+        is_open: impl Fn(u64) -> bool,
+        at_ms: u64,
+    ) -> Result<(), Broken> {
+        let Some(state) = self.visible(&nodes[id]) else { return Ok(()) };
+        let unexplained = self.unexplained(id, nodes, &state);
+        let history = self.nodes.entry(id).or_default();
+        history.sources.retain(|connection, _| is_open(*connection));
+        if history.states.last() != Some(&state) {
+            history.merged.join(&state);
+            history.states.push(state);
+        }
+        unexplained.map_or(Ok(()), |detail| Err(Broken::new(at_ms, "complete states", detail)))
+    }
+
+    /// Returns a description of an event in `state` that came with no complete state of a peer.
+    fn unexplained(&self, id: NodeId, nodes: &[Node], state: &Watermark) -> Option<String> {
+        let (node, history) = (&nodes[id], self.nodes.get(&id)?);
+        let replica = &node.running.as_ref()?.replica;
+        let is_hub = node.kind.is_hub();
+        let sources = history.sources.values().filter(|(peer, _)| !is_hub || nodes[*peer].kind.is_hub());
+        // A hub of an older release leaves events to a third hub without a sign, so its states cannot be told apart.
+        let is_old = |node: &Node| node.release == Release::First;
+        if is_old(node) || (is_hub && sources.clone().any(|(peer, _)| is_old(&nodes[*peer]))) {
+            return None;
+        }
+        let decides = |scope: &Scope| node.first_interest.contains(scope);
+        let is_new = |(scope, chain, seq): &(&Scope, ChainId, u64)| {
+            decides(scope)
+                && !(is_hub && is_own(chain, replica))
+                && !includes(&history.merged, scope, chain, *seq)
+        };
+        let mut new: Vec<_> = state.iter().filter(is_new).collect();
+        let is_included = |offered: &&Watermark| {
+            let mut heads =
+                offered.iter().filter(|(scope, chain, _)| decides(scope) && !replica.is_past(scope, chain));
+            heads.all(|(scope, chain, seq)| includes(state, scope, &chain, seq))
+        };
+        for (peer, first) in sources {
+            for offered in self.nodes[peer].states[*first..].iter().rev() {
+                if !new.is_empty() && is_included(&offered) {
+                    new.retain(|(scope, chain, seq)| !includes(offered, scope, chain, *seq));
+                }
+            }
+        }
+        let (scope, chain, seq) = new.first()?;
+        Some(format!(
+            "node {id} ({}) shows {scope} up to {seq} of {chain:?}, which no peer offered whole",
+            node.kind
+        ))
+    }
+
+    /// Returns the heads of the hub chains that a running node applies or offers.
+    fn visible(&self, node: &Node) -> Option<Watermark> {
+        let replica = &node.running.as_ref()?.replica;
+        let shows_all = node.release == Release::First || (self.sites_apply_all && !node.kind.is_hub());
+        let view = if shows_all { replica.latest() } else { replica.complete() };
+        let mut state = Watermark::default();
+        for scope in replica.scopes().filter(|scope| Watermark::tracks_scope(scope)) {
+            let vector = view.vector(scope);
+            let of_hubs =
+                vector.iter().filter(|(chain, _)| replica.authority().outlives_sites(&chain.author));
+            of_hubs.for_each(|(chain, head)| state.raise(scope, chain, head.last_place()));
+        }
+        Some(state)
+    }
+}
+
+/// Checks that no node is still catching up in a scope that it wants.
+pub(crate) fn all_confirmed(nodes: &[Node], at_ms: u64) -> Result<(), Broken> {
+    for (id, node) in nodes.iter().enumerate() {
+        let Some(running) = &node.running else { continue };
+        let mut boundary = running.replica.provisional_boundary().iter();
+        if let Some((scope, chain, seq)) = boundary.find(|(scope, ..)| node.interest().contains(scope)) {
+            let detail =
+                format!("node {id} ({}) never confirms {scope} beyond {seq} of {chain:?}", node.kind);
+            return Err(Broken::new(at_ms, "catching up", detail));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a hub is the last authority on a chain: it is its own, the authority's, or that of a revoked key.
+fn is_own(chain: &ChainId, replica: &Replica) -> bool {
+    [replica.author().0, replica.fleet().0].contains(&chain.author.0)
+        || replica.authority().is_revoked(&chain.author)
+}
+
+fn includes(state: &Watermark, scope: &Scope, chain: &ChainId, seq: u64) -> bool {
+    state.get(scope, chain).unwrap_or(0) >= seq
+}
