@@ -1,6 +1,7 @@
 //! Nodes that start, stop, and lose their links.
 
 mod bundles;
+mod catching_up;
 mod federation;
 mod fleet;
 mod lifecycle;

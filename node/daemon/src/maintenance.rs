@@ -16,11 +16,13 @@ pub(crate) mod disk_room;
 pub(crate) mod override_expiry;
 pub(crate) mod schedule;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use driftless_api::{Metric, MetricKind};
 use driftless_core::owner::Stopped;
 use driftless_core::replica::Lost;
+use driftless_fleet::site_reports::CATCHING_UP;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -125,8 +127,31 @@ pub(crate) fn conditions(node: &Node) -> Vec<Value> {
         .chain(damaged)
         .chain(lost(node))
         .chain(outdated(node))
+        .chain(catching_up(node))
         .chain(disk_reserve::condition(node))
         .collect()
+}
+
+/// Returns a condition while the node has provisional events, with the hubs that wrote them.
+fn catching_up(node: &Node) -> Option<Value> {
+    let (mut authors, mut events) = (BTreeSet::new(), 0);
+    for (scope, chain, last) in node.replica.provisional_heads() {
+        authors.insert(chain.author);
+        events += last - node.replica.provisional_boundary().get(scope, &chain).unwrap_or(last);
+    }
+    (events > 0).then(|| {
+        let hubs = node.replica.authority().hubs().filter(|(key, _)| authors.contains(key));
+        let hubs: BTreeSet<&str> = hubs.map(|(_, name)| name).collect();
+        let by = if hubs.is_empty() { "the fleet's authority".to_owned() } else { Vec::from_iter(hubs).join(", ") };
+        json!({
+            "type": CATCHING_UP,
+            "message": format!(
+                "{events} events written by {by} arrived in a transfer that has not finished, so no site applies them \
+                 yet. This ends when a hub that has the rest is reachable, or when a lost hub is revoked"
+            ),
+            "events": events,
+        })
+    })
 }
 
 /// Returns a condition that lists may show void values, while documents wait for re-execution.

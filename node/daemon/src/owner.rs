@@ -4,7 +4,7 @@
 //! tells the engine the new durable position, sends frames, and wakes waiting tasks. This thread never waits
 //! for the network, and reads no files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +18,7 @@ use driftless_fleet::clock::now_ms;
 use driftless_fleet::held::Held;
 use driftless_fleet::{catch_up, own_revocation};
 use driftless_store::{Error, Home, Watchers};
+use driftless_sync::proto::interest::INTEREST_SCOPES_MAX;
 use driftless_sync::proto::{
     Answer, Condition, CutTarget, Engine, EngineConfig, Input, Interest, Output, PeerInfo, Question, Reason,
     SessionId,
@@ -55,6 +56,12 @@ pub struct Node {
     room: Room,
     /// Scopes that this node wants, apart from entries.
     interest: Interest,
+    /// Whether the applier has set the interest in this run.
+    has_site_interest: bool,
+    /// Further scopes that the engine needs in order to confirm a state.
+    required: BTreeSet<Scope>,
+    /// The replica's number of confirmations at the last commit.
+    confirmations: u64,
     entries: Entries,
     /// Whether this is a hub whose own key was revoked.
     is_revoked: bool,
@@ -83,6 +90,9 @@ impl Node {
         let positions = watch::Sender::new(replica.position());
         let mut node = Self {
             interest: config.interest.clone(),
+            has_site_interest: false,
+            required: BTreeSet::new(),
+            confirmations: 0,
             entries: Entries::of(&config.local.kind),
             closing: config.local.kind.own_scope(),
             engine: Engine::new(config),
@@ -107,7 +117,7 @@ impl Node {
         node
     }
 
-    /// Returns a watch that wakes whenever the durable position grows.
+    /// Returns a watch that wakes whenever the durable position grows, or provisional events are confirmed.
     pub fn positions(&self) -> watch::Receiver<u64> {
         self.positions.subscribe()
     }
@@ -262,6 +272,7 @@ impl Node {
             self.upkeep.asked(now_ms);
         }
         self.close_boots();
+        self.evict_unwanted_provisional();
         match catch_up::look(&mut self.replica, &self.engine) {
             Ok(true) => {
                 tracing::warn!("this restored node holds all events of its peers, and takes changes again")
@@ -294,6 +305,18 @@ impl Node {
         self.closing = None;
     }
 
+    /// Evicts catalog scopes that a catch-up fetched in part before a restart, and that the site turned out not to need.
+    /// No source would ever confirm them.
+    fn evict_unwanted_provisional(&mut self) {
+        let provisional = self.replica.provisional_boundary();
+        let is_unwanted = |scope: &Scope| !self.interest.contains(scope) && !self.required.contains(scope);
+        if self.has_site_interest && provisional.scopes().all(is_unwanted) {
+            let scopes: Vec<Scope> = provisional.scopes().cloned().collect();
+            let evicted = scopes.iter().try_for_each(|scope| self.replica.forget(scope));
+            self.note(evicted);
+        }
+    }
+
     /// Re-executes some outdated documents, if the disk has room. Returns false if none is left.
     pub(crate) fn execute_outdated(&mut self) -> bool {
         if self.replica.no_room().is_some() {
@@ -319,7 +342,7 @@ impl Node {
 
     /// Changes the scopes that this node wants to hold.
     pub fn set_interest(&mut self, interest: Interest) {
-        self.interest = interest;
+        (self.interest, self.has_site_interest) = (interest, true);
         self.settle_interest();
     }
 
@@ -342,6 +365,12 @@ impl Node {
     fn settle_interest(&mut self) {
         let mut interest = self.interest.clone();
         self.entries.settle(&mut interest);
+        self.required.clone_from(self.engine.required_scopes());
+        if let Interest::Scopes(scopes) = &mut interest {
+            let room = INTEREST_SCOPES_MAX.saturating_sub(scopes.len());
+            let added: Vec<Scope> = self.required.difference(scopes).take(room).cloned().collect();
+            scopes.extend(added);
+        }
         let now_ms = self.now_ms();
         let outcome = self.engine.set_interest(now_ms, interest, &mut self.replica, &mut self.outputs);
         self.note(outcome);
@@ -371,6 +400,9 @@ impl Node {
         let now_ms = self.now_ms();
         let outcome = self.engine.handle(now_ms, input, &mut self.replica, &mut self.outputs);
         self.note(outcome);
+        if *self.engine.required_scopes() != self.required {
+            self.settle_interest();
+        }
     }
 
     /// Stores the first error of the store. The next commit returns it, which ends the node.
@@ -444,12 +476,14 @@ impl Commit for Node {
             self.renew_credentials()?;
             self.look_at_hubs();
         }
-        if !committed.scopes.is_empty() || self.engine.wants_commit() {
+        let has_confirmed =
+            std::mem::replace(&mut self.confirmations, self.replica.confirmations()) != self.confirmations;
+        if !committed.scopes.is_empty() || has_confirmed || self.engine.wants_commit() {
             self.handle(Input::Committed { changed: committed.scopes.into_iter().collect() });
         }
         self.dispatch();
         let has_news = self.positions.send_if_modified(|position| {
-            std::mem::replace(position, committed.position) != committed.position
+            std::mem::replace(position, committed.position) != committed.position || has_confirmed
         });
         if has_news {
             self.entries.watchers.wake();

@@ -419,6 +419,12 @@ impl Start {
             None if !local.kind.is_hub() => Some((signing_key(&key.key), new_boot(true)?)),
             None => None,
         };
+        let required = match local.kind.clone() {
+            PeerKind::Site { namespace, site, .. } => {
+                Some(driftless_fleet::desired::required_scopes(namespace, site))
+            }
+            PeerKind::Hub { .. } => None,
+        };
         let mut engine = EngineConfig::new(local, self.interest);
         engine.limits.rate_bytes_per_second = self.rate_limit.map(NonZeroU64::get);
         let dead_within = quic::Pulse::silence_max(self.ping_every) + TWINS_AFTER;
@@ -432,6 +438,7 @@ impl Start {
             }
             let mut node = Node::new(replica, engine, scrub_within, Some(dir));
             node.engine.offer_blobs();
+            required.into_iter().for_each(|required| node.engine.require_scopes(required));
             node.look_at_room();
             Ok(node)
         })?;

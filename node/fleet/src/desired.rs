@@ -8,9 +8,10 @@ pub mod goal;
 use std::collections::BTreeSet;
 
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::Replica;
+use driftless_core::replica::{Replica, ReplicaView};
 use driftless_core::resolve::{Cluster, Inputs, Resolution, resolve, resolve_with_cluster};
 use driftless_core::store::StoreError;
+use driftless_sync::proto::RequiredScopes;
 use serde_json::Value;
 
 use crate::inputs::{NamespaceInputs, Relevant, SiteFacts};
@@ -61,18 +62,43 @@ pub fn survey_with_inputs(
     site: &str,
     relevant: &mut Relevant,
 ) -> Result<(Survey, Option<Background>), StoreError> {
+    survey_in(&held.latest(), namespace, site, relevant)
+}
+
+/// Returns the function that tells the sync engine which scopes a state of a site depends on.
+pub fn required_scopes(namespace: String, site: String) -> RequiredScopes {
+    let (mut relevant, mut scopes) = (Relevant::default(), BTreeSet::new());
+    Box::new(move |view| {
+        if !relevant.passes_over_in(view) {
+            match survey_in(view, &namespace, &site, &mut relevant) {
+                Ok((survey, _)) => scopes = survey.interest,
+                // The applier meets the same error, reports it, and keeps the active configuration.
+                Err(error) => tracing::warn!(%error, "the scopes that the site needs cannot be determined"),
+            }
+        }
+        scopes.clone()
+    })
+}
+
+/// Does the same as [`survey_with_inputs`] in a view of the replica. An edge applies that of [`Replica::complete`].
+pub fn survey_in(
+    held: &ReplicaView<'_>,
+    namespace: &str,
+    site: &str,
+    relevant: &mut Relevant,
+) -> Result<(Survey, Option<Background>), StoreError> {
     let own = Scope::site(namespace, site);
     let mut interest: BTreeSet<Scope> = [Scope::fleet(), Scope::profiles(namespace), own].into();
     let entries = Scope::entries(namespace, site);
-    if held.documents_in(&entries) > 0 {
+    if held.replica().documents_in(&entries) > 0 {
         interest.insert(entries);
     }
     let facts = match Document::new(Kind::Site, namespace, site) {
-        Ok(document) => SiteFacts::collect(held, &document)?,
+        Ok(document) => SiteFacts::collect_in(held, &document)?,
         Err(_) => None,
     };
     let Some(facts) = facts else { return Ok((Survey { site: None, interest }, None)) };
-    let collected = NamespaceInputs::collect_for(held, &facts, relevant)?;
+    let collected = NamespaceInputs::collect_in(held, &facts, relevant)?;
     let inputs = collected.inputs(&facts);
     let (resolution, cluster) = resolve_with_cluster(&inputs);
     // An invalid name has no scope; resolution reports the error.

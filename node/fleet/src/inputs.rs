@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use driftless_core::document::DocumentState;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{Replica, View};
+use driftless_core::replica::{Replica, ReplicaView, View};
 use driftless_core::resolve::moves::{Move, Moves};
 use driftless_core::resolve::{Inputs, ObjectInput, Reach, Reaching, SiteInput, Subject};
 use driftless_core::store::StoreError;
@@ -87,7 +87,8 @@ pub struct ManyInputs<'a> {
 impl NamespaceInputs {
     /// Collects the objects that concern the sites of a namespace.
     pub fn collect(replica: &Replica, namespace: &str, pins: &mut Pins) -> Result<Self, StoreError> {
-        Self::read(replica, namespace, deciding(replica, namespace), pins, |_| true)
+        let replica = &replica.latest();
+        Self::read(replica, namespace, deciding(replica, namespace)?, pins, |_| true)
     }
 
     /// Collects the objects that may matter to one site. The site resolves as it would with all objects.
@@ -100,6 +101,15 @@ impl NamespaceInputs {
         site: &SiteFacts,
         relevant: &mut Relevant,
     ) -> Result<Self, StoreError> {
+        Self::collect_in(&replica.latest(), site, relevant)
+    }
+
+    /// Does the same as [`Self::collect_for`] in a view, such as the last complete state.
+    pub(crate) fn collect_in(
+        replica: &ReplicaView<'_>,
+        site: &SiteFacts,
+        relevant: &mut Relevant,
+    ) -> Result<Self, StoreError> {
         let namespace = site.document.namespace();
         let bare = site.bare();
         // Every object may matter to a site whose labels or spec are invalid.
@@ -107,7 +117,7 @@ impl NamespaceInputs {
         let matters = |reach: Reach<'_>| subject.as_ref().is_none_or(|subject| reach.includes(subject));
         let others = ForOthers::than(&bare, replica);
         let (passed, documents): (Vec<_>, Vec<_>) =
-            relevant.to_read(replica, site).into_iter().partition(|document| others.contains(document));
+            relevant.to_read(replica, site)?.into_iter().partition(|document| others.contains(document));
         passed.iter().for_each(|document| relevant.pins.forget(document));
         let collected = Self::read(replica, namespace, documents, &mut relevant.pins, matters)?;
         relevant.note(replica, site, &collected);
@@ -116,7 +126,7 @@ impl NamespaceInputs {
 
     /// Reads the catalog, and those of the given profiles and overrides that matter.
     fn read(
-        replica: &Replica,
+        replica: &ReplicaView<'_>,
         namespace: &str,
         documents: impl IntoIterator<Item = Document>,
         pins: &mut Pins,
@@ -124,15 +134,15 @@ impl NamespaceInputs {
     ) -> Result<Self, StoreError> {
         let mut desired = Self::nothing(namespace);
         for (kind, objects) in [(Kind::App, &mut desired.apps), (Kind::Release, &mut desired.releases)] {
-            for view in replica.list(kind, Some(namespace), &BTreeMap::new())? {
-                objects.push(pins.applying(replica, view)?);
-            }
+            replica.get_each(&replica.names(kind, namespace)?, &mut |view| {
+                pins.applying_in(replica, view).map(|object| objects.push(object))
+            })?;
         }
         let documents: Vec<Document> = documents.into_iter().collect();
         replica.get_each(&documents, &mut |view| {
             let document = view.document.clone();
             if document.kind() == Kind::Profile {
-                let profile = pins.applying(replica, view)?;
+                let profile = pins.applying_in(replica, view)?;
                 if profile.specs().any(|spec| matters(Reach::of_profile(spec))) {
                     desired.profiles.push(profile);
                 } else {
@@ -363,10 +373,12 @@ impl<'a> ManyInputs<'a> {
 impl SiteFacts {
     /// Reads a site and its report, or returns `None` if the site does not exist.
     pub fn collect(replica: &Replica, site: &Document) -> Result<Option<Self>, StoreError> {
-        match replica.get(site)? {
-            Some(view) => Self::of(replica, view).map(Some),
-            None => Ok(None),
-        }
+        Self::collect_in(&replica.latest(), site)
+    }
+
+    /// Does the same as [`Self::collect`] in a view. The report is the site's own, so it is always the latest.
+    pub(crate) fn collect_in(replica: &ReplicaView<'_>, site: &Document) -> Result<Option<Self>, StoreError> {
+        replica.get(site)?.map(|view| Self::of(replica.replica(), view)).transpose()
     }
 
     /// Reads the report of the site in this view.
@@ -473,9 +485,8 @@ fn place_of(objects: &[Object], document: &Document) -> Result<usize, usize> {
 }
 
 /// Returns the profiles and overrides of a namespace, by kind and name.
-fn deciding(replica: &Replica, namespace: &str) -> impl Iterator<Item = Document> {
-    let names = |kind| replica.names(kind, Some(namespace), &BTreeMap::new());
-    names(Kind::Profile).into_iter().chain(names(Kind::Override))
+fn deciding(replica: &ReplicaView<'_>, namespace: &str) -> Result<Vec<Document>, StoreError> {
+    Ok([replica.names(Kind::Profile, namespace)?, replica.names(Kind::Override, namespace)?].concat())
 }
 
 /// Reads a map of texts, and leaves out other values, as selectors do.

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{LabelSelector, Replica};
+use driftless_core::replica::{LabelSelector, Replica, ReplicaView};
 use driftless_core::store::StoreError;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
 use driftless_identity::principal::Place;
@@ -41,7 +41,7 @@ impl Expiries {
         let mut expiries = Self::default();
         for document in replica.names(Kind::Override, namespace, &LabelSelector::new()) {
             if site.is_none() || document.owner() == site {
-                match expiries.add(replica, document.clone(), 0) {
+                match expiries.add(&replica.latest(), document.clone(), 0) {
                     // One damaged override must not keep the overrides of all other sites from expiring.
                     Err(error @ StoreError::Damaged { key: Some(_), .. }) if site.is_none() => {
                         tracing::error!(%document, %error, "a damaged override cannot expire");
@@ -60,7 +60,21 @@ impl Expiries {
         place: &Place,
         relevant: impl Iterator<Item = &'d Document>,
     ) -> Result<Self, StoreError> {
-        let mut expiries = Self::collect(replica, Some(&place.namespace), Some(&place.site))?;
+        Self::of_site_in(&replica.latest(), place, relevant)
+    }
+
+    /// Does the same as [`Self::of_site`] in a view of the replica.
+    pub fn of_site_in<'d>(
+        replica: &ReplicaView<'_>,
+        place: &Place,
+        relevant: impl Iterator<Item = &'d Document>,
+    ) -> Result<Self, StoreError> {
+        let mut expiries = Self::default();
+        for document in replica.names(Kind::Override, &place.namespace)? {
+            if document.owner() == Some(&place.site) {
+                expiries.add(replica, document, 0)?;
+            }
+        }
         for document in relevant {
             if document.kind() == Kind::Override && document.owner().is_none() {
                 expiries.add(replica, document.clone(), HUBS_FIRST_MS)?;
@@ -69,7 +83,12 @@ impl Expiries {
         Ok(expiries)
     }
 
-    fn add(&mut self, replica: &Replica, document: Document, later_ms: u64) -> Result<(), StoreError> {
+    fn add(
+        &mut self,
+        replica: &ReplicaView<'_>,
+        document: Document,
+        later_ms: u64,
+    ) -> Result<(), StoreError> {
         let Some(view) = replica.get(&document)? else { return Ok(()) };
         let spec = &view.resource["spec"];
         let end = if document.is_local_override() {
@@ -125,7 +144,7 @@ pub(crate) fn lifetime_end(site: &Value, written_ms: u64) -> Option<(u64, String
 }
 
 fn local_end(
-    replica: &Replica,
+    replica: &ReplicaView<'_>,
     document: &Document,
     spec: &Value,
 ) -> Result<Option<(u64, String)>, StoreError> {

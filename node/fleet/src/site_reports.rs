@@ -22,6 +22,8 @@ pub const CLUSTER: &str = "cluster";
 pub const HEALTHY: &str = "Healthy";
 /// Condition that tells whether a node found drift.
 pub const COMPLIANT: &str = "Compliant";
+/// Condition of a node that holds part of a backlog, and runs the last complete state meanwhile.
+pub const CATCHING_UP: &str = "CatchingUp";
 /// Reason of a node that waits for its maintenance window.
 pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
 /// Reason of a node that waits for the content of a release.

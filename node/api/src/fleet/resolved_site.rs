@@ -7,7 +7,7 @@ use driftless_core::name::{Document, Kind, ScopeKind};
 use driftless_core::resolve::{Ambiguity, Denied, Inputs, resolve_with_cluster};
 use driftless_fleet::inputs::SiteFacts;
 use driftless_fleet::site_reports::{
-    COMPLIANT, CONTENT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, cluster_of, reports,
+    CATCHING_UP, COMPLIANT, CONTENT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, cluster_of, reports,
 };
 use serde_json::{Value, json};
 
@@ -232,6 +232,10 @@ impl Resolved {
     /// Returns the condition of a site that does not run its desired configuration and gave no reason.
     fn pending(&self) -> Value {
         let Some(report) = self.behind().next() else { return Value::Null };
+        if let Some(catching_up) = report.condition(CATCHING_UP) {
+            let message = catching_up["message"].as_str().unwrap_or_default();
+            return self.by(&report, condition("Applied", "False", CATCHING_UP, message));
+        }
         let message = match report.active_hash() {
             Some(active) if active == self.outcome.config_hash && report.waits_for_cluster() => {
                 "the cluster has not applied the configuration"

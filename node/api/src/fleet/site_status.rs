@@ -13,7 +13,7 @@ use driftless_core::resolve::Likeness;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{NamespaceInputs, ReadModel, Relevant, SiteFacts};
-use driftless_fleet::site_reports::CLUSTER;
+use driftless_fleet::site_reports::{CATCHING_UP, CLUSTER};
 use serde_json::{Map, Value, json};
 
 use super::masks::{self, MASKED};
@@ -25,7 +25,7 @@ use crate::threads::{Threads, blocking};
 use crate::{Api, Presence};
 
 /// Conditions that only the site itself can report.
-const SITE_SAYS: [&str; 2] = ["Held", "Inventory"];
+const SITE_SAYS: [&str; 3] = ["Held", "Inventory", CATCHING_UP];
 
 /// From this number on, sites are resolved together with all others of their namespace, and cached.
 const MANY_SITES: usize = 64;

@@ -14,12 +14,13 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
+use driftless_core::event::watermark::Watermark;
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::replica::MergeError;
 use driftless_core::store::StoreError;
 use driftless_fleet::catch_up;
-use driftless_fleet::desired::survey;
+use driftless_fleet::desired::survey_in;
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::Relevant;
 use driftless_format::time::rfc3339;
@@ -93,7 +94,8 @@ pub(crate) async fn export(
         };
         let scopes = scopes(held, &purpose, &maker.kind)?;
         let of = |scope: &Scope| Outline::of(held, scope, known.get(scope).unwrap_or(&Default::default()));
-        Ok(Exporter::new(maker.head(held, purpose), scopes.iter().map(of).collect(), vec![]))
+        Ok(Exporter::new(maker.head(held, purpose), scopes.iter().map(of).collect(), vec![])
+            .noting_provisional(held))
     });
     let exporter = exporter.await??;
     Ok(stream(api, exporter, permit, stop))
@@ -131,7 +133,7 @@ pub(crate) async fn snapshot(
             }
         }
         let outlines = held.scopes().map(|scope| Outline::of(held, scope, &Default::default())).collect();
-        Ok(Exporter::new(maker.head(held, Purpose::Snapshot), outlines, records))
+        Ok(Exporter::new(maker.head(held, Purpose::Snapshot), outlines, records).noting_provisional(held))
     });
     let exporter = exporter.await??;
     Ok(stream(api, exporter, permit, stop))
@@ -174,8 +176,23 @@ fn scopes(held: &Held, purpose: &Purpose, maker: &PeerKind) -> Result<BTreeSet<S
     let missing = || StatusError::not_found(Named { plural: "sites", kind: "Site", name: site });
     let document = Document::new(Kind::Site, namespace, site).map_err(|_| missing())?;
     held.get(&document).map_err(StatusError::internal)?.ok_or_else(missing)?;
-    let survey = survey(held, namespace, site, &mut Relevant::default()).map_err(StatusError::internal)?;
-    Ok(survey.interest)
+    site_scopes(held, &Watermark::default(), namespace, site).map_err(StatusError::internal)
+}
+
+/// Returns the scopes that a site needs with all stored events, and in the complete state that `watermark` leads to.
+fn site_scopes(
+    held: &Held,
+    watermark: &Watermark,
+    namespace: &str,
+    site: &str,
+) -> Result<BTreeSet<Scope>, StoreError> {
+    let needs =
+        |view| survey_in(&view, namespace, site, &mut Relevant::default()).map(|(survey, _)| survey.interest);
+    let (mut scopes, complete) = (needs(held.latest())?, held.complete_with(watermark));
+    if !complete.is_latest() {
+        scopes.append(&mut needs(complete)?);
+    }
+    Ok(scopes)
 }
 
 /// Returns the events that the recipient holds, according to receipts and sessions. For a site, these are the
@@ -300,7 +317,10 @@ pub(crate) async fn import(
     let outcome = concluded?;
     let head = import.importer.as_ref().and_then(Importer::head);
     tracing::info!(by, accepted = outcome.accepted, missing = outcome.missing_count, "a bundle was imported");
-    Ok(Json(report(&outcome, head)))
+    let is_partial =
+        import.api.local().site.is_some() && import.importer.as_ref().and_then(Importer::watermark).is_none();
+    let is_provisional = is_partial && import.api.read(|held| held.is_catching_up()).await?;
+    Ok(Json(report(&outcome, head, is_provisional)))
 }
 
 /// Reason why a bundle was not taken to its end.
@@ -389,9 +409,11 @@ impl Import {
         self.surveyed |= is_catalog && look;
         let taken = self.api.write(move |held| {
             let outcome = match (site, look) {
-                (Some((namespace, site)), true) => survey(held, &namespace, &site, &mut Relevant::default())
-                    .map(|survey| importer.set_interest(Interest::Scopes(survey.interest)))
-                    .map_err(ImportError::from),
+                (Some((namespace, site)), true) => {
+                    site_scopes(held, &importer.watermark().unwrap_or_default(), &namespace, &site)
+                        .map(|scopes| importer.set_interest(Interest::Scopes(scopes)))
+                        .map_err(ImportError::from)
+                }
                 _ => Ok(()),
             };
             let outcome = outcome.and_then(|()| importer.take(part, held));
@@ -463,7 +485,7 @@ fn maker_of(head: &Head) -> Result<PeerIdentity, String> {
     }
 }
 
-fn report(outcome: &Imported, head: Option<&Head>) -> Value {
+fn report(outcome: &Imported, head: Option<&Head>, is_provisional: bool) -> Value {
     let missing = outcome.missing.iter().map(|missing| {
         json!({
             "scope": missing.scope.to_string(),
@@ -486,5 +508,6 @@ fn report(outcome: &Imported, head: Option<&Head>) -> Value {
         "outside": outcome.outside.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "missing": missing.collect::<Vec<_>>(),
         "missingCount": outcome.missing_count,
+        "provisional": is_provisional,
     })
 }

@@ -2,7 +2,8 @@
 //!
 //! Each round has these steps:
 //!
-//! 1. Read the changes of the replica, and resolve the site if they can matter.
+//! 1. Read the changes of the replica, and resolve the site if they can matter. During a `catch_up`, the site resolves
+//!    from the last complete state and its own writes.
 //! 2. If the desired configuration is not active, and no hold, missing `content` or window delays it, apply it (`take_up`).
 //!    The site's `cluster` gets its `goal` by the same rules.
 //! 3. Observe each `target`, and report or restore `drift`.
@@ -15,6 +16,7 @@
 //! The edge tries again with growing pauses, until another configuration is desired.
 
 pub(super) mod active;
+mod catch_up;
 pub(super) mod check;
 mod cluster;
 mod content;
@@ -53,6 +55,7 @@ use super::checkpoints::Checkpoints;
 use super::status::{self, Condition, Report};
 use super::{Active, read, write};
 use crate::maintenance;
+use catch_up::CatchUp;
 use check::{Check, Checking};
 use cluster::Cluster;
 use content::Keeper;
@@ -187,6 +190,7 @@ struct Run {
     interest: watch::Sender<BTreeSet<Scope>>,
     positions: watch::Receiver<u64>,
     follower: Follower,
+    catch_up: CatchUp,
     active: Option<Config>,
     wanted: Wanted,
     relevant: Relevant,
@@ -253,6 +257,7 @@ impl Run {
             backend,
             interest,
             follower: Follower::default(),
+            catch_up: CatchUp::default(),
             wanted: Wanted::default(),
             relevant: Relevant::default(),
             looked_for: Duration::ZERO,
@@ -294,7 +299,7 @@ impl Run {
         let is_due = self.follow_cluster().await? || self.wanted.look_again(self.backend.now_ms()).is_some();
         let has_cluster = self.has_cluster;
         let has_content = self.wanted.content.has_content();
-        let mut follower = self.follower;
+        let (mut follower, mut catch_up) = (self.follower, self.catch_up);
         let mut checkpoints = std::mem::take(&mut self.checkpoints);
         let mut relevant = std::mem::take(&mut self.relevant);
         let mut reported = self.reported.take();
@@ -303,9 +308,13 @@ impl Run {
             // After a revocation, the site's status may still hold reports of a revoked node.
             let mut is_report_old = news.authority_changed;
             // At the first round, or after too many changes, everything may have changed.
-            let mut matters = news.documents.is_none();
+            let mut matters = catch_up.follow(held) | news.documents.is_none();
+            matters |= held.is_catching_up() && news.authority_changed;
             for document in news.documents.into_iter().flatten() {
-                matters |= can_matter(&place, document) || (has_content && document.kind() == Kind::Machine);
+                // A backlog changes the complete state only when it is confirmed.
+                let is_visible = !held.is_catching_up() || document.is_site_written();
+                matters |= is_visible
+                    && (can_matter(&place, document) || (has_content && document.kind() == Kind::Machine));
                 // A concurrent write may have replaced this node's report.
                 is_report_old |= is_own_status(&place, document);
                 checkpoints.note(&place, document);
@@ -313,12 +322,12 @@ impl Run {
             checkpoints.keep_due(held);
             reported.take_if(|said| is_report_old && !matches!(status::news(held, &place, said), Ok(None)));
             let begun = Instant::now();
-            let matters = is_due || (matters && !relevant.passes_over(held));
+            let matters = is_due || (matters && !relevant.passes_over_in(&held.complete()));
             let looked = matters.then(|| (look(held, &place, &mut relevant, has_cluster), begun.elapsed()));
-            (follower, checkpoints, relevant, reported, looked)
+            (follower, catch_up, checkpoints, relevant, reported, looked)
         };
         let looked;
-        (self.follower, self.checkpoints, self.relevant, self.reported, looked) =
+        (self.follower, self.catch_up, self.checkpoints, self.relevant, self.reported, looked) =
             read(&*self.backend, query).await?;
         let Some(((wanted, interest), looked_for)) = looked else { return Ok(()) };
         if let Some(interest) = interest {
@@ -376,6 +385,7 @@ impl Run {
         let mut conditions =
             self.wanted.conditions(active, failure, [self.delay.as_ref(), lack.as_ref()], now_ms);
         conditions.extend([self.health.condition(), self.drift.condition()]);
+        conditions.extend(self.catch_up.condition());
         conditions.extend(self.applier.inventory.borrow().clone());
         conditions
     }
@@ -385,7 +395,13 @@ impl Run {
         let now_ms = self.backend.now_ms();
         let delay = (self.delay.is_some() || self.goal_delay.is_some() || self.wanted.content.has_windows())
             .then(|| Duration::from_millis(DELAY_MS - now_ms % DELAY_MS));
-        let again = self.wanted.look_again(now_ms).into_iter().chain(delay).min();
+        let again = self
+            .wanted
+            .look_again(now_ms)
+            .into_iter()
+            .chain(delay)
+            .chain(self.catch_up.until_reported())
+            .min();
         let rest = (self.looked_for * REST).clamp(SETTLE, REST_MAX);
         let Self { positions, applier, failure, target, cluster, .. } = self;
         let again = async {

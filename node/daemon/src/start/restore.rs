@@ -15,7 +15,7 @@ use driftless_fleet::catch_up;
 use driftless_fleet::held::Held;
 use driftless_identity::files::{keep_private, sync_directory_of};
 use driftless_identity::{IdentityError, NodeIdentity};
-use driftless_sync::bundle::{Head, ImportError, Importer, Part, Purpose, Record};
+use driftless_sync::bundle::{Head, ImportError, Importer, PROVISIONAL_RECORD, Part, Purpose, Record};
 use driftless_sync::proto::{Interest, PeerKind};
 use ed25519_dalek::SigningKey;
 
@@ -158,7 +158,9 @@ impl Restoration {
             {
                 Err(self.other_identity("it has an identity, and the snapshot brings one"))
             }
-            (Part::Record(record), Some(filling)) => filling.record(record),
+            (Part::Record(record), Some(filling)) if record.name != PROVISIONAL_RECORD => {
+                filling.record(record)
+            }
             (part, Some(filling)) => {
                 filling.importer.take(part, &mut filling.replica)?;
                 filling.uncommitted += 1;

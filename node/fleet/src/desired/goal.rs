@@ -8,7 +8,7 @@ use driftless_content::release::{CHART, MANIFESTS, Release};
 use driftless_core::authority::Enrolment;
 use driftless_core::json::canonical::canonical_json;
 use driftless_core::name::{Document, Kind, Scope};
-use driftless_core::replica::Replica;
+use driftless_core::replica::{Replica, ReplicaView};
 use driftless_core::resolve::path::Path;
 use driftless_core::resolve::{Resolution, short};
 use driftless_core::schema::names::check_dns_label;
@@ -106,6 +106,16 @@ impl Goal {
         resolution: &Resolution,
         background: &Background,
     ) -> Option<Self> {
+        Self::of_view(&held.latest(), place, resolution, background)
+    }
+
+    /// Does the same as [`Goal::of`] for a resolution that was made from a view of the replica.
+    pub fn of_view(
+        held: &ReplicaView<'_>,
+        place: &Place,
+        resolution: &Resolution,
+        background: &Background,
+    ) -> Option<Self> {
         if resolution.failed.is_some() || resolution.profiles.is_empty() {
             return None;
         }
@@ -195,12 +205,13 @@ impl App {
 }
 
 impl Knowledge {
-    fn of(held: &Replica, scopes: &[Scope]) -> Self {
+    fn of(held: &ReplicaView<'_>, scopes: &[Scope]) -> Self {
         let mut known = Self::default();
         for scope in scopes {
             let of_scope = known.0.entry(scope.to_string()).or_default();
             for (chain, head) in held.vector(scope).iter().filter(|(chain, _)| !chain.is_closing()) {
                 if held
+                    .replica()
                     .authority()
                     .enrolments(&chain.author)
                     .any(|role| matches!(role, Enrolment::Hub { .. }))

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 
 use driftless_core::document::view;
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::Replica;
+use driftless_core::replica::{Replica, ReplicaView};
 use driftless_core::resolve::{Inputs, Reach, Subject};
+use driftless_core::store::StoreError;
 
 use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
 use crate::follower::Follower;
@@ -19,7 +20,7 @@ pub struct Relevant {
     /// Pinned revisions that were found.
     pub(super) pins: Pins,
     follower: Follower,
-    /// The site at the last survey.
+    /// The site at the last survey. `None` if that survey hid provisional events, which no later change announces.
     site: Option<SiteFacts>,
     documents: BTreeSet<Document>,
 }
@@ -34,9 +35,14 @@ impl Relevant {
     ///
     /// Returns whether it did. Another survey would then find what the last one found.
     pub fn passes_over(&mut self, replica: &Replica) -> bool {
-        let Some(site) = &self.site else { return false };
+        self.passes_over_in(&replica.latest())
+    }
+
+    /// Does the same as [`Self::passes_over`] in a view of the replica.
+    pub fn passes_over_in(&mut self, replica: &ReplicaView<'_>) -> bool {
+        let Some(site) = self.site.as_ref().filter(|_| replica.is_latest()) else { return false };
         let mut follower = self.follower;
-        let news = follower.look(replica);
+        let news = follower.look(replica.replica());
         let Some(changed) = news.documents.filter(|_| !news.authority_changed) else { return false };
         let bare = site.bare();
         let others = ForOthers::than(&bare, replica);
@@ -49,14 +55,19 @@ impl Relevant {
     }
 
     /// Returns the documents to read to find the relevant ones, by kind and name.
-    pub(super) fn to_read(&self, replica: &Replica, site: &SiteFacts) -> BTreeSet<Document> {
+    pub(super) fn to_read(
+        &self,
+        replica: &ReplicaView<'_>,
+        site: &SiteFacts,
+    ) -> Result<BTreeSet<Document>, StoreError> {
         let namespace = site.document.namespace();
         let mut follower = self.follower;
-        let news = follower.look(replica);
-        let is_known =
-            !news.authority_changed && self.site.as_ref().is_some_and(|known| is_selected_alike(known, site));
+        let news = follower.look(replica.replica());
+        let is_known = replica.is_latest()
+            && !news.authority_changed
+            && self.site.as_ref().is_some_and(|known| is_selected_alike(known, site));
         let mut documents: BTreeSet<Document> = match news.documents.filter(|_| is_known) {
-            None => deciding(replica, namespace).collect(),
+            None => deciding(replica, namespace)?.into_iter().collect(),
             Some(changed) => {
                 let decides = |document: &&Document| {
                     document.namespace() == namespace
@@ -79,19 +90,19 @@ impl Relevant {
                 && document.owner().is_some_and(|owner| owner != site.document.name())
         };
         documents.retain(|document| !is_of_other(document));
-        documents
+        Ok(documents)
     }
 
     /// Remembers the objects that matter.
-    pub(super) fn note(&mut self, replica: &Replica, site: &SiteFacts, collected: &NamespaceInputs) {
+    pub(super) fn note(&mut self, replica: &ReplicaView<'_>, site: &SiteFacts, collected: &NamespaceInputs) {
         let own = collected.site_overrides.values().flatten();
         let overrides = collected.selector_overrides.iter().chain(own).map(|object| (Kind::Override, object));
         let objects = collected.profiles.iter().map(|object| (Kind::Profile, object)).chain(overrides);
         let document = |(kind, object): (Kind, &Object)| {
             Document::new(kind, site.document.namespace(), &object.name).ok()
         };
-        self.follower = Follower::now(replica);
-        self.site = Some(site.clone());
+        self.follower = Follower::now(replica.replica());
+        self.site = replica.is_latest().then(|| site.clone());
         self.documents = objects.filter_map(document).collect();
     }
 }
@@ -103,14 +114,14 @@ fn is_selected_alike(one: &SiteFacts, other: &SiteFacts) -> bool {
 
 /// The profiles that are plainly for other sites than one.
 pub(super) struct ForOthers<'a> {
-    replica: &'a Replica,
+    replica: &'a ReplicaView<'a>,
     /// `None` while selectors alone do not tell: the site is invalid, or documents wait to be executed again.
     site: Option<Subject<'a>>,
 }
 
 impl<'a> ForOthers<'a> {
-    pub(super) fn than(site: &'a Inputs<'a>, replica: &'a Replica) -> Self {
-        Self { replica, site: Subject::of(site).filter(|_| replica.outdated() == 0) }
+    pub(super) fn than(site: &'a Inputs<'a>, replica: &'a ReplicaView<'_>) -> Self {
+        Self { replica, site: Subject::of(site).filter(|_| replica.replica().outdated() == 0) }
     }
 
     /// Reads only the fields that say which sites a profile is for. A profile with several revisions is not plain.
@@ -174,7 +185,7 @@ mod tests {
                 }
             }
             let site = SiteFacts::collect(&replica, &name).unwrap().unwrap();
-            assert_eq!(relevant.to_read(&replica, &site).len(), reads, "{kind} {changed}");
+            assert_eq!(relevant.to_read(&replica.latest(), &site).unwrap().len(), reads, "{kind} {changed}");
             let collected = NamespaceInputs::collect_for(&replica, &site, &mut relevant).unwrap();
             let all = NamespaceInputs::collect(&replica, "acme", &mut Pins::default()).unwrap();
             assert_eq!(resolve(&collected.inputs(&site)), resolve(&all.inputs(&site)), "{kind} {changed}");

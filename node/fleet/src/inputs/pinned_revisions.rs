@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use driftless_core::document::{DocumentState, view};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::{HistoryEntry, Replica, View, attributed, each_state};
+use driftless_core::replica::{HistoryEntry, Replica, ReplicaView, View, attributed, each_state};
 use driftless_core::resolve::{UNKNOWN_REVISION, revision};
 use driftless_core::store::StoreError;
 use serde_json::{Value, json};
@@ -33,6 +33,15 @@ struct Found {
 impl Pins {
     /// Returns an object as it applies to sites. A profile with a pin has the content of the pinned revision.
     pub(super) fn applying(&mut self, replica: &Replica, view: View) -> Result<Object, StoreError> {
+        self.applying_in(&replica.latest(), view)
+    }
+
+    /// Does the same as [`Self::applying`] in a view of the replica.
+    pub(super) fn applying_in(
+        &mut self,
+        replica: &ReplicaView<'_>,
+        view: View,
+    ) -> Result<Object, StoreError> {
         let mut version = view.version;
         let object = Object::applying(&view, |wanted| match archived(replica, &view.document, wanted)? {
             Some((spec, archived_at)) => {
@@ -45,7 +54,16 @@ impl Pins {
     }
 
     /// Finds a revision in the history of a profile, unless the last search still holds.
-    fn search(&mut self, replica: &Replica, view: &View, wanted: &str) -> Result<Arc<Value>, StoreError> {
+    fn search(
+        &mut self,
+        replica: &ReplicaView<'_>,
+        view: &View,
+        wanted: &str,
+    ) -> Result<Arc<Value>, StoreError> {
+        if replica.is_rewound(&view.document)? {
+            return Ok(pinned(view, &replica.history(&view.document)?, wanted).root);
+        }
+        let replica = replica.replica();
         let key = (view.document.clone(), wanted.to_owned());
         // A what-if question uses the stored history of the document.
         let version = replica.get(&key.0)?.map_or(0, |stored| stored.version);
@@ -102,14 +120,18 @@ pub(crate) fn spec_at(replica: &Replica, profile: &View, wanted: &str) -> Result
     if revision(&resource["spec"]).starts_with(wanted) {
         return Ok(Some(resource["spec"].clone()));
     }
-    match archived(replica, document, wanted)? {
+    match archived(&replica.latest(), document, wanted)? {
         Some((spec, _)) => Ok(Some(spec)),
         None => Ok(at_revision(document, &replica.history(document)?, wanted).map(|(spec, _)| spec)),
     }
 }
 
 /// Returns the spec in the archive of a revision, and the version of that archive.
-fn archived(replica: &Replica, profile: &Document, wanted: &str) -> Result<Option<(Value, u64)>, StoreError> {
+fn archived(
+    replica: &ReplicaView<'_>,
+    profile: &Document,
+    wanted: &str,
+) -> Result<Option<(Value, u64)>, StoreError> {
     let Some(name) = archive::name(profile, wanted) else { return Ok(None) };
     Ok(replica.get(&name)?.and_then(|view| Some((archive::unpacked(&view.resource, wanted)?, view.version))))
 }

@@ -8,7 +8,7 @@ use driftless_core::name::Scope;
 use driftless_core::resolve::Resolution;
 use driftless_core::store::StoreError;
 use driftless_fleet::desired::goal::Goal;
-use driftless_fleet::desired::{Survey, survey_with_inputs};
+use driftless_fleet::desired::{Survey, survey_in};
 use driftless_fleet::drift::Modes;
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::Relevant;
@@ -64,7 +64,7 @@ struct Hold {
     reason: String,
 }
 
-/// Resolves the site's desired configuration. Also returns the scopes that the node wants to hold, unless the
+/// Resolves the site's desired configuration from the last complete state. Also returns the scopes that the node wants to hold, unless the
 /// store failed.
 pub(in crate::edge) fn look(
     held: &Held,
@@ -87,9 +87,10 @@ fn read(
     relevant: &mut Relevant,
     has_cluster: bool,
 ) -> Result<(Wanted, BTreeSet<Scope>), StoreError> {
+    let complete = &held.complete();
     let (Survey { site, interest }, background) =
-        survey_with_inputs(held, &place.namespace, &place.site, relevant)?;
-    let expiries = Expiries::of_site(held, place, relevant.documents())?;
+        survey_in(complete, &place.namespace, &place.site, relevant)?;
+    let expiries = Expiries::of_site_in(complete, place, relevant.documents())?;
     let Some(((facts, resolution), background)) = site.zip(background) else {
         return Ok((Wanted::default(), interest));
     };
@@ -98,7 +99,7 @@ fn read(
     let profiles = inputs.profiles(resolution.profiles.iter().rev().map(|profile| &*profile.name));
     let deciding: Vec<&Value> =
         [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
-    let goal = has_cluster.then(|| Goal::of(held, place, &resolution, &background)).flatten();
+    let goal = has_cluster.then(|| Goal::of_view(complete, place, &resolution, &background)).flatten();
     let wanted = Wanted {
         goal: goal.map(|goal| Arc::new(json!(goal)).into()),
         windows: Windows::of(&deciding, WINDOW),

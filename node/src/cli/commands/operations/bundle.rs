@@ -43,7 +43,7 @@ pub enum Bundle {
         #[arg(long)]
         full: bool,
     },
-    /// Take a bundle into this node; exit code 1 if events are still missing
+    /// Take a bundle into this node; exit code 1 if events are still missing, or the bundle is for another site
     Import {
         /// The file, or - for standard input
         file: String,
@@ -116,6 +116,13 @@ async fn import(session: &Session, file: &str) -> Result<u8, Failure> {
             "Left out, because they are outside this node's interest: {}.",
             outside.join(", ")
         ));
+    }
+    if answer["provisional"] == true {
+        crate::cli::output::note::note(
+            "The changes are stored but not applied: the bundle lacks this site's own state, such as its holds and \
+             overrides. Export one for this site with `driftless bundle export --site NAME` at a hub.",
+        );
+        return Ok(1);
     }
     if count("missingCount") == 0 {
         return Ok(0);

@@ -1,0 +1,139 @@
+//! A site that returns applies no prefix of its backlog.
+
+use driftless_sync::sim::random::Random;
+use serde_json::{Value, json};
+
+use crate::rig::{Fleet, LOCAL_OVERRIDE, until};
+
+#[test]
+fn interrupted_catch_up_keeps_the_last_complete_state_under_local_overrides() {
+    let mut fleet = store_that_runs("old");
+    fleet.allow_local_override("hub-eu");
+    fleet.node("store-01").stop();
+    backlog(&fleet, "new");
+    fleet.node("hub-eu").stop();
+    fleet.node("hub-eu").tell(&["--rate-limit", "12000"]);
+    fleet.node("hub-eu").restart();
+    fleet.node("store-01").restart();
+    fleet.shows("store-01", "profile/base", ".spec.values.v", "harmful");
+    until("the hub shows why the site is behind", || reason(&fleet, "hub-eu", "Applied") == "CatchingUp");
+
+    fleet.node("hub-eu").kill();
+    fleet.node("store-01").kill();
+    fleet.node("store-01").restart();
+    fleet.apply("store-01", LOCAL_OVERRIDE).ok();
+    until("the local override applies", || config(&fleet)["values"]["pos"]["mode"] == "cash-only");
+    assert_eq!(config(&fleet)["values"]["v"], "old");
+    assert!(fleet.cli("store-01", &["status"]).stdout.contains("CatchingUp"));
+
+    fleet.node("hub-eu").restart();
+    until("the site runs the hub's state", || config(&fleet)["values"]["v"] == "new");
+    until("the site reports that it has caught up", || reason(&fleet, "hub-eu", "CatchingUp").is_null());
+    assert_eq!(seen(&fleet), ["old", "new"]);
+}
+
+#[test]
+fn returning_site_gets_a_profile_together_with_its_new_app_and_its_hold() {
+    let mut fleet = store_that_runs("old");
+    fleet.node("store-01").stop();
+    let release = |version: &str, digit: &str| {
+        let spec =
+            json!({"app": "pos", "version": version, "digest": format!("sha256:{}", digit.repeat(64))});
+        fleet.apply("hub-eu", &resource("Release", &format!("pos.{version}"), spec)).ok();
+        fleet.apply("hub-eu", &resource("App", "pos", json!({"channels": {"stable": version}}))).ok();
+    };
+    release("1", "a");
+    release("2", "b");
+    fleet.cli("hub-eu", &["patch", "site/store-01", "-p", "{spec: {hold: {reason: stocktaking}}}"]).ok();
+    backlog(&fleet, "new");
+    fleet
+        .cli("hub-eu", &["patch", "profile/base", "-p", "{spec: {apps: [{app: pos, channel: stable}]}}"])
+        .ok();
+    fleet.node("store-01").restart();
+    until("the site reports its hold", || reason(&fleet, "hub-eu", "Held") == "OnHold");
+    assert_eq!(seen(&fleet), ["old"]);
+
+    fleet.cli("hub-eu", &["patch", "site/store-01", "-p", "{spec: {hold: null}}"]).ok();
+    until("the site runs the app", || config(&fleet)["apps"]["pos"]["version"] == "2");
+    assert!(!fleet.cli("hub-eu", &["history", "sitestatus/store-01"]).ok().stdout.contains("UnknownApp"));
+}
+
+#[test]
+fn only_a_whole_bundle_for_this_site_is_applied() {
+    let mut fleet = store_that_runs("old");
+    fleet.edge("hub-eu", "store-02");
+    ["hub-eu", "store-01"].into_iter().for_each(|node| fleet.cut(node));
+    backlog(&fleet, "new");
+    let export = |site: &str| {
+        let path = fleet.path(&format!("{site}.bundle")).display().to_string();
+        fleet.cli("hub-eu", &["bundle", "export", "--site", site, "--full", "-o", &path]).ok();
+        path
+    };
+    let (own, foreign) = (export("store-01"), export("store-02"));
+    let (bytes, cut) = (std::fs::read(&own).unwrap(), fleet.path("cut.bundle"));
+    std::fs::write(&cut, &bytes[..bytes.len() * 3 / 4]).unwrap();
+    assert_ne!(fleet.cli("store-01", &["bundle", "import", cut.to_str().unwrap()]).code, 0);
+    fleet.shows("store-01", "profile/base", ".spec.values.v", "harmful");
+    fleet.cli("store-01", &["bundle", "import", &foreign]).refused(1, &["not applied"]);
+    until("the site reports its catch-up", || reason(&fleet, "store-01", "Applied") == "CatchingUp");
+    assert_eq!(seen(&fleet), ["old"]);
+
+    fleet.cli("store-01", &["bundle", "import", &own]).ok();
+    until("the hook has run", || seen(&fleet).len() > 1);
+    assert_eq!(seen(&fleet), ["old", "new"]);
+}
+
+/// Returns a hub and a site whose hook has logged this value of `v`.
+fn store_that_runs(value: &str) -> Fleet {
+    let mut fleet = Fleet::new();
+    set(&fleet, value);
+    let (rendered, log) = (fleet.rendered("store-01"), fleet.path("seen"));
+    let hook = format!(". {}/config.env; echo $CONFIG_V >> {}", rendered.display(), log.display());
+    fleet.edge_told("hub-eu", "store-01", &["--on-change", &hook]);
+    fleet.cli("hub-eu", &["wait", "site/store-01", "--for=condition=Applied", "--timeout", "60s"]).ok();
+    fleet
+}
+
+/// Writes a harmful value, some 170 KB of changes for other sites, and then `last`.
+fn backlog(fleet: &Fleet, last: &str) {
+    set(fleet, "harmful");
+    let mut random = Random::new(1);
+    let depots = (0..12).map(|number| {
+        let notes: String = (0..900).map(|_| format!("{:016x}", random.bits())).collect();
+        let spec = json!({"priority": 1, "selector": {"matchLabels": {"class": "depot"}}, "values": {"notes": notes}});
+        resource("Profile", &format!("depot-{number}"), spec)
+    });
+    depots.for_each(|depot| drop(fleet.apply("hub-eu", &depot).ok()));
+    set(fleet, last);
+}
+
+fn set(fleet: &Fleet, value: &str) {
+    let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"v": value}});
+    fleet.apply("hub-eu", &resource("Profile", "base", spec)).ok();
+}
+
+fn resource(kind: &str, name: &str, spec: Value) -> String {
+    json!({"apiVersion": "driftless.dev/v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+        .to_string()
+}
+
+/// Returns the successive values of `v` that the hook got.
+fn seen(fleet: &Fleet) -> Vec<String> {
+    let log = std::fs::read_to_string(fleet.path("seen")).unwrap();
+    let mut values: Vec<String> = log.lines().map(str::to_owned).collect();
+    values.dedup();
+    values
+}
+
+fn config(fleet: &Fleet) -> Value {
+    serde_json::from_slice(&std::fs::read(fleet.rendered("store-01").join("config.json")).unwrap()).unwrap()
+}
+
+/// Returns the reason of a condition of the site as a node shows it, or null.
+fn reason(fleet: &Fleet, node: &str, kind: &str) -> Value {
+    let site = fleet.json(node, &["get", "site/store-01"]);
+    let mut conditions = site["status"]["conditions"].as_array().into_iter().flatten();
+    conditions
+        .find(|condition| condition["type"] == kind)
+        .map_or(Value::Null, |found| found["reason"].clone())
+}
