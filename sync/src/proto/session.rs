@@ -2,6 +2,7 @@
 //!
 //! Owns the state of one peer and nothing else; the engine decides when to send.
 
+pub(super) mod barrier;
 pub(super) mod finding;
 pub(super) mod flow;
 pub(super) mod gossip;
@@ -20,12 +21,13 @@ use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::Replica;
 
 use super::frame::inquiry::{Answer, Question};
-use super::frame::{self, Frame, Held, Hello};
+use super::frame::{self, Ask, Frame, Held, Hello};
 use super::interest::{Class, INTEREST_SCOPES_MAX, Interest, PeerInfo};
 use super::limits::{CAUGHT_UP_MS, Limits};
 use super::output::Output;
 use super::presence::{Lease, Telling};
 use super::reason::{Fault, Reason, Violation};
+use super::session::barrier::Barrier;
 use super::session::finding::Finding;
 use super::session::flow::Flow;
 use super::session::gossip::Gossip;
@@ -91,6 +93,7 @@ pub(crate) struct Session {
     /// Whether the replica of everything that the peer greeted with was another one, and nothing was found
     /// yet.
     pub(crate) root_differs: bool,
+    pub(crate) barrier: Barrier,
     /// Searches of the log that the peer may still cause; grows with time.
     searches_left: u32,
     /// Hub to hub: announcements.
@@ -126,6 +129,7 @@ impl Session {
             replies: Replies::default(),
             finding: None,
             root_differs: false,
+            barrier: Barrier::default(),
             searches_left: limits.restarts_per_minute,
             gossip: Gossip::default(),
             telling: Telling::default(),
@@ -317,6 +321,11 @@ impl Session {
         }
         self.next_received += 1;
         self.reports.is_coming |= frame.outdates_behind();
+        let starts_comparison =
+            matches!(&frame, Frame::Vector { ask: Ask::Reply, scope, .. } if *scope != Scope::fleet());
+        if starts_comparison || matches!(frame, Frame::Interest { .. }) {
+            self.barrier = Barrier::Needed;
+        }
         if frame.is_answer() {
             self.owed_since_ms = now_ms;
         }

@@ -35,7 +35,7 @@ fn checker_fails_if_sites_apply_every_stored_event() {
 /// A storm breaks a link every second and kills a node every three seconds, so hubs receive more duplicates.
 ///
 /// A hub fetches the events of a broken link from another peer. They arrive twice if the link had delivered
-/// them.
+/// them. Faults of single frames are left out, because they would make the figure depend on the number of control frames.
 #[test]
 fn hubs_receive_each_event_close_to_once() {
     const SEEDS: u64 = 4;
@@ -45,7 +45,7 @@ fn hubs_receive_each_event_close_to_once() {
         let calm = passes(&scenario, 1).totals;
         assert!(calm.hub_events > 1_000 && calm.received_per_event() <= 1.02, "{hubs} hubs: {calm:?}");
         let storm = Scenario::storm();
-        scenario.faults = Faults { copies: 0, ..storm.faults };
+        scenario.faults = Faults { copies: 0, faulty_links_per_mille: 0, ..storm.faults };
         (scenario.busy_ms, scenario.settle_ms) = (storm.busy_ms, storm.settle_ms);
         let each: Vec<f64> =
             (1..=SEEDS).map(|seed| passes(&scenario, seed).totals.received_per_event()).collect();

@@ -92,7 +92,7 @@ impl Watermarks {
     /// Handles a merged frame of events. `heads` are the last sequence numbers of its hub chains.
     pub(crate) fn events(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         (heads, backlog): (&Watermark, Backlog),
         node: &ThisNode,
         replica: &mut Replica,
@@ -184,7 +184,7 @@ impl Watermarks {
         out: &mut Vec<Output>,
     ) {
         for (id, transfer) in &mut self.transfers {
-            let Some(session) = sessions.get(id) else { continue };
+            let Some(session) = sessions.get_mut(*id) else { continue };
             legacy::take_probe(transfer, session, node, replica);
             if let Some(Pending { watermark, scopes, .. }) = transfer.take_reached(session, node, replica) {
                 let covers = |scope: &Scope| scopes.as_ref().is_none_or(|scopes| scopes.contains(scope));

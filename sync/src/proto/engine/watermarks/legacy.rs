@@ -5,7 +5,7 @@
 //! restart, the node sends a *probe*: a request for the version vector of `fleet`. Frames arrive in order, so an
 //! answer without events before it shows that none were on their way, however slow the link is.
 //!
-//! Neither sign tells whether the source was itself catching up.
+//! The first sign counts only after one probe, which is the session's [`Barrier`]. Neither sign tells whether the source was itself catching up.
 
 use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
@@ -17,6 +17,7 @@ use crate::proto::frame::Ask;
 use crate::proto::frame::codec::Backlog;
 use crate::proto::output::Output;
 use crate::proto::session::Session;
+use crate::proto::session::barrier::Barrier;
 use crate::proto::this_node::ThisNode;
 
 /// Time without events before a probe. It exceeds the time for which hubs hold events back from each other.
@@ -27,7 +28,7 @@ const QUIET_WITH_BACKLOG_MS: u64 = 10_000;
 /// Handles a merged frame of events.
 pub(super) fn events(
     transfer: &mut Transfer,
-    session: &Session,
+    session: &mut Session,
     backlog: Backlog,
     node: &ThisNode,
     replica: &Replica,
@@ -35,10 +36,15 @@ pub(super) fn events(
     if matches!(transfer.step, Step::Probing) {
         transfer.step = Step::Idle;
     }
-    let is_drained = backlog != Backlog::More;
-    transfer.due_ms = Some(node.now_ms + if is_drained { QUIET_MS } else { QUIET_WITH_BACKLOG_MS });
-    if is_drained && matches!(transfer.step, Step::Idle) {
-        await_known_state(transfer, session, node, replica);
+    if backlog == Backlog::More {
+        transfer.due_ms = Some(node.now_ms + QUIET_WITH_BACKLOG_MS);
+    } else if !has_passed_barrier(session) {
+        transfer.due_ms = Some(node.now_ms);
+    } else {
+        transfer.due_ms = Some(node.now_ms + QUIET_MS);
+        if matches!(transfer.step, Step::Idle) {
+            await_known_state(transfer, session, node, replica);
+        }
     }
 }
 
@@ -66,19 +72,31 @@ pub(super) fn probe(
     } else {
         holdings.tell(session, &fleet, Ask::Reply, replica, out);
         transfer.step = Step::Probing;
+        if session.barrier == Barrier::Needed {
+            session.barrier = Barrier::Sent;
+        }
     }
 }
 
 /// Concludes a probe that was answered without events in between.
-pub(super) fn take_probe(transfer: &mut Transfer, session: &Session, node: &ThisNode, replica: &Replica) {
+pub(super) fn take_probe(transfer: &mut Transfer, session: &mut Session, node: &ThisNode, replica: &Replica) {
     if matches!(transfer.step, Step::Probing) && !session.scopes.awaits_answer(&Scope::fleet()) {
         transfer.step = Step::Idle;
         // A scope that was added since the probe may have events behind the answer.
         if transfer.due_ms.is_none() {
             transfer.due_ms = Some(node.now_ms + QUIET_MS);
-            await_known_state(transfer, session, node, replica);
+            if has_passed_barrier(session) {
+                await_known_state(transfer, session, node, replica);
+            }
         }
     }
+}
+
+fn has_passed_barrier(session: &mut Session) -> bool {
+    if session.barrier == Barrier::Sent && !session.scopes.awaits_answer(&Scope::fleet()) {
+        session.barrier = Barrier::Passed;
+    }
+    session.barrier == Barrier::Passed
 }
 
 /// Takes all that the source is known to hold as a watermark, unless the two nodes are still comparing.
