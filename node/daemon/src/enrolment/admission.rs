@@ -4,6 +4,7 @@
 //! grant durable before it answers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
@@ -26,6 +27,10 @@ use super::second_machine::Existing;
 use crate::Runtime;
 use crate::authority::{offline, revoke};
 use crate::credentials::join_tokens;
+use crate::owner::Node;
+
+/// Time for which a join waits at a hub that has just joined itself, and cannot write until its enrolment arrives.
+const OWN_ENROLMENT_WAIT: Duration = Duration::from_secs(10);
 
 /// Answers one request on an accepted connection.
 pub(crate) async fn serve(runtime: &Runtime, connection: quinn::Connection) {
@@ -80,6 +85,8 @@ impl Runtime {
         request: JoinRequest,
         exporter: JoinExporter,
     ) -> Result<(JoinGrant, GrantExtras), JoinRefused> {
+        // If the wait ends without the enrolment, the write below is refused with the reason.
+        let _ = timeout(OWN_ENROLMENT_WAIT, self.own_enrolment()).await;
         let hub = self.identity();
         let addresses = self.hub_addresses().await;
         let granted = self
@@ -87,6 +94,14 @@ impl Runtime {
             .write_async(move |node| admit(&mut node.replica, &hub, &request, &exporter, addresses))
             .await;
         granted.unwrap_or_else(|stopped| Err(JoinRefused::Issue { detail: stopped.to_string() }))
+    }
+
+    /// Returns once this hub's replica has the hub's own enrolment, or the node stops.
+    async fn own_enrolment(&self) {
+        let mut positions = self.positions();
+        let is_enrolled = |node: &Node| node.replica.authority().is_enrolled(&node.replica.author());
+        while !self.owner.read_async(is_enrolled).await.unwrap_or(true) && positions.changed().await.is_ok() {
+        }
     }
 
     /// Issues new certificates to an enrolled node.
