@@ -31,16 +31,29 @@ struct History {
     merged: Watermark,
     /// The value of [`Node::forgot`] at the last start.
     forgot: Option<u32>,
-    /// The connections since the last check: the peer, and the index of its state when the connection opened.
-    sources: BTreeMap<u64, (NodeId, usize)>,
+    /// The connections since the last check.
+    sources: BTreeMap<u64, Source>,
+}
+
+/// A peer as it was when a connection opened.
+#[derive(Debug)]
+struct Source {
+    peer: NodeId,
+    /// The index of its current state.
+    first: usize,
+    release: Release,
 }
 
 impl CompleteStates {
     /// Notes that two nodes have connected.
-    pub(crate) fn connected(&mut self, connection: u64, ends: [NodeId; 2]) {
+    pub(crate) fn connected(&mut self, connection: u64, ends: [NodeId; 2], nodes: &[Node]) {
         for [node, peer] in [ends, [ends[1], ends[0]]] {
-            let current = self.nodes.get(&peer).map_or(0, |peer| peer.states.len().saturating_sub(1));
-            self.nodes.entry(node).or_default().sources.insert(connection, (peer, current));
+            let first = self.nodes.get(&peer).map_or(0, |peer| peer.states.len().saturating_sub(1));
+            self.nodes
+                .entry(node)
+                .or_default()
+                .sources
+                .insert(connection, Source { peer, first, release: nodes[peer].release });
         }
     }
 
@@ -79,10 +92,11 @@ impl CompleteStates {
         let (node, history) = (&nodes[id], self.nodes.get(&id)?);
         let replica = &node.running.as_ref()?.replica;
         let is_hub = node.kind.is_hub();
-        let sources = history.sources.values().filter(|(peer, _)| !is_hub || nodes[*peer].kind.is_hub());
+        let sources = history.sources.values().filter(|source| !is_hub || nodes[source.peer].kind.is_hub());
         // A hub of an older release leaves events to a third hub without a sign, so its states cannot be told apart.
-        let is_old = |node: &Node| node.release == Release::First;
-        if is_old(node) || (is_hub && sources.clone().any(|(peer, _)| is_old(&nodes[*peer]))) {
+        if node.release == Release::First
+            || (is_hub && sources.clone().any(|source| source.release == Release::First))
+        {
             return None;
         }
         let decides = |scope: &Scope| node.first_interest.contains(scope);
@@ -97,7 +111,7 @@ impl CompleteStates {
                 offered.iter().filter(|(scope, chain, _)| decides(scope) && !replica.is_past(scope, chain));
             heads.all(|(scope, chain, seq)| includes(state, scope, &chain, seq))
         };
-        for (peer, first) in sources {
+        for Source { peer, first, .. } in sources {
             for offered in self.nodes[peer].states[*first..].iter().rev() {
                 if !new.is_empty() && is_included(&offered) {
                     new.retain(|(scope, chain, seq)| !includes(offered, scope, chain, *seq));

@@ -41,7 +41,7 @@ impl World {
             place.next = place.targets.len() - 1;
         }
         self.totals.connections += 1;
-        self.complete_states.connected(connection, [node, target]);
+        self.complete_states.connected(connection, [node, target], &self.nodes);
         let ends = self.network.connections[&connection].ends;
         self.note(4, node, &(target as u64).to_le_bytes());
         let peer = self.nodes[node].info(false);
