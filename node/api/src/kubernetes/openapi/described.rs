@@ -56,7 +56,7 @@ const REPORTED: &[Field] = &[
     field("desired", HASH, "The desired configuration, as the site computed it."),
     field("hook", Open, "The result of the --on-change command: outcome, exit code, output."),
     field("claims", Map(&Text), "Facts that the site reports of itself, which selectors match."),
-    field("conditions", CONDITIONS, "Applied, Held, Inventory, NoProfile, ResolutionFailed."),
+    field("conditions", CONDITIONS, "Applied, CatchingUp, Held, Inventory, NoProfile, ResolutionFailed."),
     field("node", Text, "The node that reported."),
     field(
         "nodes",
@@ -107,7 +107,7 @@ const SITE_STATUS: &[Field] = &[
     field(
         "conditions",
         CONDITIONS,
-        "Resolved, Synced, Applied; and where they hold Ambiguous, Denied, Deprecated, NoProfile, Held, Inventory.",
+        "Resolved, Synced, Applied; and where they hold Ambiguous, Denied, Deprecated, NoProfile, Held, Inventory, CatchingUp.",
     ),
 ];
 
