@@ -12,11 +12,21 @@ use driftless_core::store::StoreError;
 
 /// Returns name and key of each hub that is not revoked, by name.
 pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, StoreError> {
-    let hubs = replica.list(Kind::Hub, None, &LabelSelector::new())?.into_iter().map(|hub| {
-        let key = hub.resource["spec"]["key"].as_str().and_then(|key| key.parse().ok());
-        (hub.document.name().to_owned(), key)
-    });
-    Ok(hubs.filter(|(_, key)| key.is_none_or(|key| !replica.authority().is_revoked(&key))).collect())
+    let mut hubs = vec![];
+    for hub in replica.names(Kind::Hub, None, &LabelSelector::new()) {
+        let key = match replica.get(&hub) {
+            Ok(Some(view)) => view.resource["spec"]["key"].as_str().and_then(|key| key.parse().ok()),
+            Ok(None) => continue,
+            // A hub whose document is damaged still counts, with an unknown key.
+            Err(StoreError::Damaged { key: Some(_), .. }) => None,
+            Err(error) => return Err(error),
+        };
+        hubs.push((hub.name().to_owned(), key));
+    }
+    Ok(hubs
+        .into_iter()
+        .filter(|(_, key)| key.is_none_or(|key| !replica.authority().is_revoked(&key)))
+        .collect())
 }
 
 /// Returns another hub whose status does not name this feature, if there is one.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Extension, State};
+use axum::response::Response;
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_identity::caller::Right;
 use serde_json::{Map, Value, json};
 
-use super::{Answer, content, operate};
+use super::{content, operate};
 use crate::fleet::rollouts;
 use crate::http::metrics::sites;
 use crate::http::status_error::StatusError;
@@ -22,10 +23,14 @@ const NODE_FIELDS: [&str; 10] =
     ["node", "role", "fleet", "addresses", "position", "scopes", "diskBytes", "hubs", "peers", "lastContact"];
 
 /// `GET /v1/status`.
-pub(crate) async fn status(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Answer {
+pub(crate) async fn status(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Response, StatusError> {
     let Json(mut status) = operate(&api, Operation::Status).await?;
     if let Some(site) = caller.site.as_ref().filter(|_| caller.may(Right::Read, None).is_err()) {
-        return of_namespace(&api, &caller, site, &status).await.map(Json);
+        let status = of_namespace(&api, &caller, site, &status).await?;
+        return Ok(api.warn_of_damage(&caller, Some(&site.0), None, Json(status)));
     }
     let [drift, by_content, apps] = sites::states(&api, None).await?;
     status["drift"] = drift;
@@ -37,7 +42,7 @@ pub(crate) async fn status(State(api): State<Api>, Extension(caller): Extension<
     if api.local().site.is_none() {
         status["changes"] = api.progress(CHANGES_SHOWN).await?.into();
     }
-    Ok(Json(status))
+    Ok(api.warn_of_damage(&caller, None, None, Json(status)))
 }
 
 /// Returns the status for a caller of another site: the node's own fields, and counts and changes of its namespace.

@@ -327,7 +327,7 @@ async fn count(
         vec![BTreeMap::from([(String::new(), Count::default())]); places.len()];
     for namespace in namespaces(api, &places).await? {
         for site in every_site(api, &namespace).await?.values() {
-            if !selector.matches(&site.facts.resource) {
+            if !selector.matches(&site.facts.resource) && !site.outcome.has_unknown_labels() {
                 continue;
             }
             let name = (site.facts.document.namespace().to_owned(), site.facts.document.name().to_owned());

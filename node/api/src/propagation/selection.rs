@@ -34,7 +34,11 @@ impl Selection {
         if !selects || changes(&|path| path == "/spec/revision") {
             return Ok(None);
         }
-        let mut views: Vec<_> = held.get(&document)?.into_iter().collect();
+        let mut views: Vec<_> = match held.get(&document) {
+            // The selector of a damaged document is unknown.
+            Err(StoreError::Damaged { key: Some(_), .. }) => return Ok(None),
+            view => view?.into_iter().collect(),
+        };
         let decides =
             |path: &str| path == DELETED_PATH || DECIDING.iter().any(|deciding| is_related(path, deciding));
         if !event.header().dependencies.is_empty() && changes(&decides) {
@@ -50,7 +54,8 @@ impl Selection {
         let reach = |spec| if is_profile { Reach::of_profile(spec) } else { Reach::of_override(name, spec) };
         let reaches: Vec<Reach<'_>> = self.specs.iter().map(reach).collect();
         move |site| {
-            (is_profile && site.outcome.profiles.iter().any(|profile| profile == name))
+            site.outcome.has_unknown_labels()
+                || (is_profile && site.outcome.profiles.iter().any(|profile| profile == name))
                 || reaches.iter().any(|reach| reach.includes(&site.facts.subject()))
         }
     }

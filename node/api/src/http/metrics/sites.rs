@@ -16,7 +16,7 @@ use crate::Api;
 use crate::fleet::presence;
 use crate::fleet::resolved_site::{CONTENT_STATES, Resolved};
 use crate::fleet::resolved_sites::every_site;
-use crate::fleet::{rollouts, site_status};
+use crate::fleet::rollouts;
 use crate::http::metric::{Metric, MetricKind};
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
@@ -204,11 +204,9 @@ async fn of_fleet(api: &Api, only: Option<String>) -> Result<Counts, StatusError
 
 async fn of_own_site(api: &Api) -> Result<Counts, StatusError> {
     let Some((namespace, _)) = api.local().site.clone() else { return Ok(Counts::default()) };
-    let of = namespace.clone();
-    let sites = api.read(move |held| held.list(Kind::Site, Some(&of), &Default::default())).await?;
-    let sites = site_status::resolved(api, &namespace, sites.map_err(StatusError::internal)?).await?;
+    let sites = every_site(api, &namespace).await?;
     let mut counts = Counts::default();
-    sites.iter().for_each(|site| counts.add(api, site));
+    sites.values().for_each(|site| counts.add(api, site));
     Ok(counts)
 }
 

@@ -64,9 +64,13 @@ async fn a_damaged_document_is_named_and_only_the_sites_that_may_depend_on_it_ar
         assert_eq!(condition(base, "Applied") == "Unknown", !unknown.is_empty(), "{document}: {base}");
         let page = rig.get("/v1/sites?namespace=acme").await.json();
         assert_eq!([&page["total"], &page["counts"]["failed"]], [3, unknown.len()], "{document}");
-        for path in ["/api/v1/namespaces/acme/events", "/v1/sites/acme/store-2", "/v1/conflicts"] {
+        for path in
+            ["/api/v1/namespaces/acme/events", "/v1/sites/acme/store-2", "/v1/conflicts", "/v1/status"]
+        {
             assert!(warns(&rig.get(path).await), "{document}: {path}");
         }
+        let metric = format!("driftless_sites_not_applied{{reason=\"NotResolved\"}} {}\n", unknown.len());
+        assert!(rig.get("/metrics").await.text.contains(&metric), "{document}");
         assert!(!warns(&rig.get("/apis/driftless.dev/v1/namespaces/other/sites").await));
     }
 }
