@@ -43,7 +43,7 @@ pub struct NamespaceUsage {
 impl Blobs {
     /// Enforces quotas from now on. A namespace that has files but is not listed gets the default share.
     ///
-    /// This evicts nothing: a namespace above its new quota shrinks when it next stores a blob.
+    /// This evicts nothing: a namespace above its new quota stops growing when it next stores a blob.
     pub fn set_quotas(&self, quotas: Quotas) {
         self.index().quotas = Some(quotas);
     }
@@ -80,6 +80,10 @@ impl Index {
         Some(u64::try_from(quota).expect("a quota is at most the capacity"))
     }
 
+    pub(super) fn assigned_quota(&self, namespace: &str) -> Option<u64> {
+        *self.quotas.as_ref()?.get(namespace)?
+    }
+
     /// Returns the bytes that count against a namespace's quota.
     pub(super) fn charged(&self, namespace: &str) -> u64 {
         self.charged_bytes.get(namespace).copied().unwrap_or_default()
@@ -101,7 +105,7 @@ impl Index {
     pub(super) fn usage_of(&self, namespace: &str, capacity: u64) -> NamespaceUsage {
         let mut usage = NamespaceUsage {
             quota_bytes: self.quota(namespace, capacity).unwrap_or(capacity),
-            assigned_bytes: self.quotas.as_ref().and_then(|quotas| *quotas.get(namespace)?),
+            assigned_bytes: self.assigned_quota(namespace),
             used_bytes: self.charged(namespace),
             incoming_bytes: self.charged(namespace),
             ..NamespaceUsage::default()

@@ -136,6 +136,10 @@ impl Blobs {
         let charged = index.charged(namespace).saturating_add(demand.charge);
         let mut over_quota = quota.map_or(0, |quota| charged.saturating_sub(quota));
         let (mut lack, why) = self.lack(index, disk, demand.size, demand.unwritten);
+        // A default share shrinks whenever a namespace appears, which must not cost a tenant its history while the hub has room.
+        if lack == 0 && index.assigned_quota(namespace).is_none() {
+            over_quota = over_quota.min(demand.charge);
+        }
         let mut files = vec![];
         if lack == 0 && over_quota == 0 {
             return Ok(files);

@@ -59,6 +59,15 @@ fn a_sole_namespace_gets_the_whole_limit_and_keeps_it_when_another_appears() {
 }
 
 #[test]
+fn a_shrunken_default_share_evicts_only_as_much_as_a_push_adds() {
+    let mut hub = Hub::new(&Quotas::from([("lab".to_owned(), None)]));
+    (0..8).for_each(|number| assert!(hub.act("lab", RELEASE, &[number; 20_000], NOW_MS + u64::from(number))));
+    hub.restart(&["lab", "shop", "depot", "plant"].map(|name| (name.to_owned(), None)).into(), NOW_MS + 8);
+    assert!(hub.act("lab", RELEASE, &[8; 20_000], NOW_MS + 9));
+    assert_eq!(hub.blobs_of("lab").len(), 8);
+}
+
+#[test]
 fn a_lower_limit_evicts_nothing_of_a_namespace_within_its_quota() {
     let quotas = Quotas::from([("lab".to_owned(), None), ("shop".to_owned(), None)]);
     let mut hub = Hub::new(&quotas);
