@@ -89,7 +89,7 @@ impl ReadModel {
                         .map(|kind| replica.names(kind, Some(namespace), &BTreeMap::new()));
                     Part::new(
                         NamespaceInputs::nothing(namespace),
-                        deciding(replica, namespace).chain(catalog.concat()),
+                        deciding(&replica.latest(), namespace)?.into_iter().chain(catalog.concat()),
                     )
                 }
             },

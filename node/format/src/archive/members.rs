@@ -42,7 +42,7 @@ pub(super) fn scan(
 ) -> io::Result<bool> {
     let mut first = vec![];
     source.take(BLOCK_BYTES).read_to_end(&mut first)?;
-    if !tar::Archive::new(&first[..]).entries()?.raw(true).next().is_some_and(|header| header.is_ok())
+    if tar::Archive::new(&first[..]).entries()?.raw(true).next().is_none_or(|header| header.is_err())
         && !MAGICS.iter().any(|magic| first.get(MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(magic)))
     {
         return Ok(false);

@@ -27,7 +27,10 @@ const SHOWN_MAX: usize = 8;
 
 /// The last count. Many open pages ask for it at once, and share it.
 #[derive(Default)]
-pub(crate) struct LastCount(tokio::sync::Mutex<Option<(Instant, Vec<EventId>, Vec<Value>)>>);
+pub(crate) struct LastCount(tokio::sync::Mutex<Option<Count>>);
+
+/// The time of a count, the changes that it covers, and the result for each.
+type Count = (Instant, Vec<EventId>, Vec<Value>);
 
 #[derive(Deserialize)]
 struct Question {
