@@ -19,12 +19,13 @@ pub(super) struct Advertise {
 }
 
 impl Advertise {
-    /// Parses the setting. An address without a port gets the listening port.
+    /// Parses the setting. An address without a port, or with port 0, gets the listening port.
     pub(super) fn new(setting: &[String], listening: SocketAddr) -> Result<Self, DaemonError> {
         let parse = |address: &String| {
+            let host = address.strip_suffix(":0").unwrap_or(address);
             let with_port = match address.parse::<IpAddr>() {
                 Ok(ip) => SocketAddr::new(ip, listening.port()).to_string(),
-                Err(_) => format!("{address}:{}", listening.port()),
+                Err(_) => format!("{host}:{}", listening.port()),
             };
             let valid = [address.clone(), with_port].into_iter().find(|text| is_address(text));
             valid.filter(|_| address != AUTO).ok_or_else(|| {
