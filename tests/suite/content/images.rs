@@ -14,6 +14,24 @@ const LOGIN: (&str, &str) =
     ("mia:$2b$04$SavWQInBT.10R6X57Ge8Ne19h02vrskkJ7AdKxQA2ifWdhBOGVJr6", "bWlhOnNlY3JldA==");
 
 #[test]
+fn a_signature_in_a_layout_is_linked_to_its_image() {
+    let fleet = Fleet::new();
+    let dir = fleet.path("layout");
+    let index = || serde_json::from_slice::<Value>(&std::fs::read(dir.join("index.json")).unwrap()).unwrap();
+    let image = Layout::write(&dir, "registry.example/shop/till:1", 1);
+    let mut both = index();
+    Layout::write(&dir, &format!("registry.example/shop/till:sha256-{}.sig", image.index.hex()), 2);
+    both["manifests"].as_array_mut().unwrap().push(index()["manifests"][0].clone());
+    std::fs::write(dir.join("index.json"), both.to_string()).unwrap();
+
+    run(&fleet, HUB, &format!("catalog push {} --app till --version 1", dir.display())).ok();
+    let release = fleet.json(HUB, &["get", "release/till.1"]);
+    let artifacts = release["spec"]["artifacts"].as_array().unwrap();
+    let subjects: Vec<&Value> = artifacts.iter().map(|artifact| &artifact["subject"]).collect();
+    assert_eq!(subjects, [&Value::Null, &json!(image.index)]);
+}
+
+#[test]
 fn a_site_gets_the_platforms_of_its_machines_and_a_tag_keeps_its_image() {
     let mut fleet = Fleet::new();
     fleet.edge(HUB, "store-01");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use driftless_content::Digest;
 use driftless_content::oci::{Descriptor, MANIFEST_BYTES_MAX, Manifest, Platforms, Reference};
+use driftless_content::registry::tags;
 use driftless_content::release::{Artifact, CHART, MANIFESTS};
 use driftless_format::archive::{CHART_BYTES_MAX, check_chart};
 use driftless_format::limit;
@@ -146,6 +147,10 @@ impl Gathering<'_> {
     fn take_archive(&mut self, source: &str, mut archive: Archive) -> Result<(), Failure> {
         let images = archive.images().map_err(|error| Failure::io("read the images in", source, error))?;
         let archive: Arc<dyn Images> = Arc::new(archive);
+        // Cosign tags a signature with the digest of its image.
+        let signed =
+            images.iter().flat_map(|(image, _)| tags::beside(image.digest).map(|tag| (tag, image.digest)));
+        let subjects: BTreeMap<String, Digest> = signed.collect();
         for (descriptor, reference) in images {
             if reference.is_none() {
                 note(&format!(
@@ -154,7 +159,12 @@ impl Gathering<'_> {
                 ));
             }
             self.walk(&archive, &descriptor, 0)?;
-            self.add(Artifact { url: reference.map(|reference| reference.to_string()), ..descriptor.into() });
+            let subject = reference.as_ref().and_then(|found| subjects.get(found.tag.as_ref()?)).copied();
+            self.add(Artifact {
+                url: reference.map(|reference| reference.to_string()),
+                subject,
+                ..descriptor.into()
+            });
         }
         Ok(())
     }
