@@ -168,6 +168,11 @@ impl Credentials {
         self.revoked.get(issuer) == Some(&true)
     }
 
+    /// Iterates over the keys that were revoked as lost, rather than retired by a key rotation.
+    pub(crate) fn lost_keys(&self) -> impl Iterator<Item = &Author> {
+        self.revoked.iter().filter_map(|(key, is_lost)| is_lost.then_some(key))
+    }
+
     /// Returns whether a node's certificate no longer proves its membership. A peer then needs a valid
     /// enrolment in this replica.
     pub(crate) fn distrusts_node(&self, key: &Author, issuer: &Author) -> bool {

@@ -8,7 +8,7 @@ use driftless::cli::client::{Ask, Client, ClientError};
 use driftless::identity::{ClientConfig, read_kubeconfig};
 use serde_json::Value;
 
-use crate::rig::{Fleet, PROFILE, until};
+use crate::rig::{Fleet, Node, PROFILE, failed_start, until};
 
 /// The edge of a site that no revocation concerns.
 const BYSTANDER: &str = "kiosk";
@@ -99,6 +99,27 @@ fn a_decommissioned_node_gets_no_session_at_another_site_and_its_bundles_are_ref
         fleet.node(BYSTANDER).log().contains("a peer was refused")
     });
     fleet.cli("closed", &["get", "profile/store-base"]).refused(1, &["not found"]);
+}
+
+#[test]
+fn revoking_a_node_ends_the_remaining_uses_of_its_join_token() {
+    let mut fleet = Fleet::new();
+    for (site, command) in [
+        ("stolen", &["revoke", "--site", "stolen"][..]),
+        ("closed", &["site", "decommission", "closed", "--online"]),
+    ] {
+        let arguments = ["--role", "edge", "--site", site, "--uses", "2"];
+        let [used, unused] = [fleet.token(&arguments), fleet.token(&arguments)];
+        fleet.edge_with(site, &used).stop();
+        fleet.cli("hub-eu", command).ok();
+
+        let join = format!("@{}", used.display());
+        failed_start(&fleet.path(&format!("{site}-thief")), &["edge", "--node", "n2", "--join", &join])
+            .refused(1, &["the token was revoked"]);
+        let join = ["edge", "--node", "n3", "--join", &format!("@{}", unused.display())].map(str::to_owned);
+        Node::start("new", fleet.path(&format!("{site}-new")), Default::default(), join.to_vec()).stop();
+    }
+    assert_eq!(fleet.cli("hub-eu", &["token", "list"]).ok().stdout.matches("Revoked").count(), 2);
 }
 
 /// Returns the credentials that exist before the revocations.

@@ -5,12 +5,14 @@
 use std::time::Duration;
 
 use driftless_api::StatusError;
+use driftless_core::authority::Enrolment;
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_seconds;
 use driftless_fleet::held::Held;
 use driftless_identity::{SitePattern, Token, TokenId, TokenPurpose, TokenRecord, TokenSpec};
 use serde_json::{Value, json};
 
+use super::Credentials;
 use super::access_tokens::{self, WithdrawError};
 use crate::Runtime;
 use crate::enrolment::second_machine::Existing;
@@ -35,6 +37,19 @@ pub(crate) fn load(replica: &Held, id: TokenId) -> Result<Option<TokenRecord>, S
 /// Stores a record. It is durable when this returns.
 pub(crate) fn store(replica: &mut Held, record: &TokenRecord) -> Result<(), StoreError> {
     replica.set_local(&name(record.id()), Some(record.to_bytes()))
+}
+
+/// Returns whether a revoked node of `site` joined with a token, which may thus still be on the lost machine.
+pub(crate) fn is_exposed(
+    replica: &Held,
+    credentials: &Credentials,
+    record: &TokenRecord,
+    site: &str,
+) -> bool {
+    let users = credentials.lost_keys().filter(|key| record.was_used_by(key));
+    let mut enrolments = users.flat_map(|key| replica.authority().enrolments(key));
+    enrolments
+        .any(|enrolment| matches!(enrolment, Enrolment::Site { site: enrolled, .. } if enrolled == site))
 }
 
 fn all(replica: &Held) -> Result<Vec<TokenRecord>, StoreError> {
@@ -121,9 +136,18 @@ impl Runtime {
     /// Returns the tokens that were minted here, newest first.
     pub(crate) async fn tokens(&self) -> Result<Value, StatusError> {
         let hub = self.identity().display_name();
-        let records = self
-            .owner
-            .read_async(move |node| Ok((all(&node.replica)?, access_tokens::rows(&node.replica, &hub)?)));
+        let credentials = self.credentials();
+        let records = self.owner.read_async(move |node| {
+            let mut records = all(&node.replica)?;
+            for record in &mut records {
+                if let TokenPurpose::Edge { site: SitePattern::Named(site), .. } = &record.spec().purpose
+                    && is_exposed(&node.replica, &credentials, record, site)
+                {
+                    record.revoke();
+                }
+            }
+            Ok((records, access_tokens::rows(&node.replica, &hub)?))
+        });
         let records: Result<_, StoreError> =
             records.await.map_err(|error| StatusError::unavailable(error.to_string()))?;
         let (records, mut rows) = records.map_err(|error| StatusError::internal(error.to_string()))?;

@@ -26,7 +26,7 @@ use super::exchange::{ATTEMPT, ExchangeError, FRAME_BYTES_MAX, exporter};
 use super::second_machine::Existing;
 use crate::Runtime;
 use crate::authority::{offline, revoke};
-use crate::credentials::join_tokens;
+use crate::credentials::{Credentials, join_tokens};
 use crate::owner::Node;
 
 /// Time for which a join waits at a hub that has just joined itself, and cannot write until its enrolment arrives.
@@ -89,11 +89,11 @@ impl Runtime {
         let _ = timeout(OWN_ENROLMENT_WAIT, self.own_enrolment()).await;
         let hub = self.identity();
         let addresses = self.hub_addresses().await;
-        let granted = self
-            .owner
-            .write_async(move |node| admit(&mut node.replica, &hub, &request, &exporter, addresses))
-            .await;
-        granted.unwrap_or_else(|stopped| Err(JoinRefused::Issue { detail: stopped.to_string() }))
+        let credentials = self.credentials();
+        let granted = self.owner.write_async(move |node| {
+            admit(&mut node.replica, (&hub, &credentials), &request, &exporter, addresses)
+        });
+        granted.await.unwrap_or_else(|stopped| Err(JoinRefused::Issue { detail: stopped.to_string() }))
     }
 
     /// Returns once this hub's replica has the hub's own enrolment, or the node stops.
@@ -148,7 +148,7 @@ fn addresses_of(replica: &Held, target: Option<&JoinTarget>) -> Result<BTreeSet<
 
 fn admit(
     replica: &mut Held,
-    hub: &NodeIdentity,
+    (hub, credentials): (&NodeIdentity, &Credentials),
     request: &JoinRequest,
     exporter: &JoinExporter,
     hub_addresses: Vec<String>,
@@ -169,6 +169,11 @@ fn admit(
     let facts = facts(replica, &verified, hub_addresses).map_err(|error| failed(&error))?;
     let Some(mut record) = record else { return Err(JoinRefused::UnknownToken { hub: hub.display_name() }) };
     let target = verified.target().clone();
+    if let JoinTarget::Member { site, .. } = &target
+        && join_tokens::is_exposed(replica, credentials, &record, site)
+    {
+        return Err(JoinRefused::Revoked);
+    }
     let region = verified.region().to_owned();
     let key = verified.node_key();
     let existing = match (&target, &record.spec().purpose) {
