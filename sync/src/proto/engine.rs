@@ -21,7 +21,6 @@
 //! An engine opens no connection, reads no clock and keeps nothing on disk.
 
 mod away;
-mod conditions;
 pub(super) mod delivery;
 mod ending;
 mod exchange;
@@ -46,7 +45,6 @@ use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
 use self::away::Away;
-use self::conditions::Conditions;
 use self::exchange::Exchange;
 use self::exchange::finding::send_cells;
 use self::exchange::gossip::News;
@@ -55,6 +53,7 @@ use self::intake::Intake;
 use self::repair::Repair;
 use self::sessions::Sessions;
 use self::site_lag::Reporter;
+use self::status::conditions::Conditions;
 use self::uplink::Uplink;
 use self::watermarks::Watermarks;
 use self::watermarks::source::Responder;

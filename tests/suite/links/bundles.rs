@@ -141,8 +141,8 @@ fn a_file_that_is_not_right_says_so_and_does_no_harm() {
     flipped[good.len() - 30] ^= 1;
     import(&flipped, &["damaged"]);
     import(b"something else", &["this is no bundle"]);
-    // Another site accepts the shared scopes, and nothing of the first site.
-    let other = fleet.cli("store-02", &["bundle", "import", &file]).ok();
+    // Another site accepts the shared scopes, and nothing of the first site. It applies none of it.
+    let other = fleet.cli("store-02", &["bundle", "import", &file]).refused(1, &["not applied"]);
     assert!(
         other.stderr.contains("Left out") && other.stderr.contains("sites/default/store-01"),
         "{}",

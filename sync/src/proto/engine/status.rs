@@ -1,5 +1,6 @@
 //! What an engine says about its peers and its node, and the repair of what its store lost.
 
+pub(super) mod conditions;
 pub mod footprint;
 
 use std::collections::BTreeMap;

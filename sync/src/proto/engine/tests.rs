@@ -4,7 +4,6 @@
 mod asking;
 mod behind;
 mod bulk;
-mod catching_up;
 mod corpus;
 mod dark;
 mod decommission;

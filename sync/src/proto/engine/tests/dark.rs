@@ -1,5 +1,7 @@
 //! Nodes that come back from a long time in the dark.
 
+mod catching_up;
+
 use std::collections::BTreeSet;
 
 use driftless_core::ids::EventId;

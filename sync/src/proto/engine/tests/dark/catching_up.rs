@@ -4,7 +4,7 @@ use driftless_core::name::Document;
 use driftless_core::replica::{ChangeRequest, ReplicaView, Write};
 use serde_json::Value;
 
-use super::*;
+use super::super::*;
 use crate::proto::frame::watermark::WatermarkPage;
 
 const HARMFUL: u64 = 666;
