@@ -106,6 +106,15 @@ impl Replica {
         self.documents.held.provisional.defers_writes = defers;
     }
 
+    /// Returns whether a namespace has provisional events that no running transfer is going to confirm.
+    ///
+    /// Only a hub tracks its transfers, so this is meaningful only there.
+    pub fn is_stalled_in(&self, namespace: &str) -> bool {
+        let provisional = &self.held().provisional;
+        !provisional.defers_writes
+            && provisional.boundary.scopes().any(|scope| scope.namespace() == Some(namespace))
+    }
+
     /// Returns the last sequence numbers of this run's own chains that have deferred writes.
     pub fn deferred_writes(&self) -> &Watermark {
         &self.held().provisional.deferred

@@ -146,8 +146,9 @@ fn catching_up(node: &Node) -> Option<Value> {
         json!({
             "type": CATCHING_UP,
             "message": format!(
-                "{events} events written by {by} arrived in a transfer that has not finished, so no site applies them \
-                 yet. This ends when a hub that has the rest is reachable, or when a lost hub is revoked"
+                "{events} events written by {by} arrived in a transfer that has not finished, so sites ignore them, \
+                 except for holds and for documents that were changed since. This ends when a hub that has the rest \
+                 is reachable. Revoking a lost hub ends it too, and sites then apply these events as they are"
             ),
             "events": events,
         })

@@ -87,7 +87,15 @@ pub struct ManyInputs<'a> {
 impl NamespaceInputs {
     /// Collects the objects that concern the sites of a namespace.
     pub fn collect(replica: &Replica, namespace: &str, pins: &mut Pins) -> Result<Self, StoreError> {
-        let replica = &replica.latest();
+        Self::collect_all_in(&replica.latest(), namespace, pins)
+    }
+
+    /// Does the same as [`Self::collect`] in a view, such as the last complete state.
+    pub fn collect_all_in(
+        replica: &ReplicaView<'_>,
+        namespace: &str,
+        pins: &mut Pins,
+    ) -> Result<Self, StoreError> {
         Self::read(replica, namespace, deciding(replica, namespace)?, pins, |_| true)
     }
 
@@ -377,7 +385,7 @@ impl SiteFacts {
     }
 
     /// Does the same as [`Self::collect`] in a view. The report is the site's own, so it is always the latest.
-    pub(crate) fn collect_in(replica: &ReplicaView<'_>, site: &Document) -> Result<Option<Self>, StoreError> {
+    pub fn collect_in(replica: &ReplicaView<'_>, site: &Document) -> Result<Option<Self>, StoreError> {
         replica.get(site)?.map(|view| Self::of(replica.replica(), view)).transpose()
     }
 

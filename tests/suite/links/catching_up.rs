@@ -24,6 +24,8 @@ fn interrupted_catch_up_keeps_the_last_complete_state_under_local_overrides() {
     fleet.apply("store-01", LOCAL_OVERRIDE).ok();
     until("the local override applies", || config(&fleet)["values"]["pos"]["mode"] == "cash-only");
     assert_eq!(config(&fleet)["values"]["v"], "old");
+    assert_eq!(fleet.json("store-01", &["resolve", "site/store-01"])["values"]["v"], "old");
+    assert!(!fleet.cli("store-01", &["render", "site/store-01"]).ok().stdout.contains("harmful"));
     assert!(fleet.cli("store-01", &["status"]).stdout.contains("CatchingUp"));
 
     fleet.node("hub-eu").restart();
@@ -83,6 +85,46 @@ fn only_a_whole_bundle_for_this_site_is_applied() {
     assert_eq!(seen(&fleet), ["old", "new"]);
 }
 
+/// The lost hub's changes reach the other hub only through a site, which cannot confirm them.
+#[test]
+fn unconfirmed_changes_of_a_lost_hub_stall_no_other_rollout_and_their_hold_counts() {
+    let mut fleet = store_that_runs("old");
+    fleet.hub("hub-us", "us");
+    let other = |value: u64| {
+        resource(
+            "Profile",
+            "other",
+            json!({"priority": 2, "selector": {"matchAll": true}, "values": {"w": value}}),
+        )
+    };
+    fleet.apply("hub-eu", &other(1)).ok();
+    fleet.edge("hub-eu", "store-02");
+    fleet.shows("hub-us", "site/store-02", ".metadata.name", "store-02");
+    fleet.shows("store-02", "profile/other", ".spec.values.w", "1");
+    ["hub-us", "store-02"].into_iter().for_each(|node| fleet.cut(node));
+    set_at(&fleet, "hub-us", "harmful");
+    fleet.cli("hub-us", &["patch", "site/store-02", "-p", "{spec: {hold: {reason: stocktaking}}}"]).ok();
+    let path = fleet.path("carried.bundle").display().to_string();
+    fleet.cli("hub-us", &["bundle", "export", "--site", "store-02", "--full", "-o", &path]).ok();
+    fleet.node("hub-us").kill();
+    let bytes = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &bytes[..bytes.len() - 20]).unwrap();
+    fleet.cli("store-02", &["bundle", "import", &path]).refused(1, &["cut off"]);
+    fleet.heal("store-02");
+    fleet.shows("store-01", "profile/base", ".spec.values.v", "harmful");
+    fleet.shows("hub-eu", "site/store-02", ".spec.hold.reason", "stocktaking");
+
+    let dry_run =
+        fleet.cli("hub-eu", &["patch", "profile/base", "-p", "{spec: {priority: 3}}", "--dry-run"]).ok();
+    assert!(dry_run.stderr.contains("transfer that did not finish"), "{}", dry_run.stderr);
+    let rollout = ["apply", "-f", "-", "--rollout", "--waves", "100%", "--soak", "1s"];
+    fleet.cli_with("hub-eu", &rollout, &other(2)).ok();
+    fleet.cli("hub-eu", &["rollout", "status", "profile/other", "--timeout", "60s"]).ok();
+    assert_eq!((&config(&fleet)["values"]["w"], seen(&fleet)), (&json!(2), vec!["old".to_owned()]));
+    let held = std::fs::read(fleet.rendered("store-02").join("config.json")).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&held).unwrap()["values"], json!({"v": "old", "w": 1}));
+}
+
 /// Returns a hub and a site whose hook has logged this value of `v`.
 fn store_that_runs(value: &str) -> Fleet {
     let mut fleet = Fleet::new();
@@ -108,8 +150,12 @@ fn backlog(fleet: &Fleet, last: &str) {
 }
 
 fn set(fleet: &Fleet, value: &str) {
+    set_at(fleet, "hub-eu", value);
+}
+
+fn set_at(fleet: &Fleet, hub: &str, value: &str) {
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"v": value}});
-    fleet.apply("hub-eu", &resource("Profile", "base", spec)).ok();
+    fleet.apply(hub, &resource("Profile", "base", spec)).ok();
 }
 
 fn resource(kind: &str, name: &str, spec: Value) -> String {

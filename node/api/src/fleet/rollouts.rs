@@ -1,5 +1,6 @@
 //! Rollouts at a running hub. [`driftless_fleet::rollout`] decides; this module brings it sites and time.
 
+mod complete_state;
 mod coordination;
 pub(crate) mod progress;
 
@@ -56,6 +57,7 @@ async fn with_sites<T: Send + 'static>(
     let read = api.read(move |held| readable_inputs(&own, held, &namespace));
     let (inputs, _) = read.await?.map_err(StatusError::internal)?;
     let every = every_site(api, moving.namespace()).await?;
+    let every = complete_state::unless_stalled(api, &moving, every).await?;
     let api = api.clone();
     let rollout = Arc::clone(rollout);
     blocking(move || {

@@ -334,7 +334,9 @@ impl Stopped {
     fn after(self, accepted: u64) -> StatusError {
         let stands = match accepted {
             0 => "; the node took none of its events".to_owned(),
-            _ => format!("; the node took {accepted} of its events before, and they stand"),
+            _ => format!(
+                "; the node took {accepted} of its events before, and they stand, but a site applies none of them until it has the rest"
+            ),
         };
         let why = match self {
             Self::Status(error) => return error.with_more(&stands),

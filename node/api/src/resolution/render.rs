@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::as_of::each_page;
-use super::resolve::{About, about, about_past};
+use super::resolve::{About, about_complete, about_past};
 use crate::fleet::resolved_site::active_hash;
 use crate::http::request;
 use crate::http::status_error::StatusError;
@@ -52,7 +52,7 @@ pub(crate) async fn render(
 ) -> Result<Response, StatusError> {
     let question: Question = request::query(&uri)?;
     let About { desired, site, .. } =
-        about(&api, &caller, &question.site, question.namespace.as_deref(), None).await?;
+        about_complete(&api, &caller, &question.site, question.namespace.as_deref()).await?;
     let (resolution, site) = blocking(move || (resolution_of(&desired.inputs(&site)), site)).await?;
     let config = if request::is_true(question.active.as_deref()) {
         active(&api, &site, &resolution).await?

@@ -56,8 +56,11 @@ pub(crate) async fn resolve(
     let question: Question = serde_json::from_value(body)
         .map_err(|error| StatusError::bad_request(format!("expected {{site, namespace, with}}: {error}")))?;
     let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
-    let About { desired, mut site, .. } =
-        about(&api, &caller, &question.site, question.namespace.as_deref(), at_ms).await?;
+    let (name, namespace) = (&question.site, question.namespace.as_deref());
+    let About { desired, mut site, .. } = match at_ms {
+        Some(_) => about(&api, &caller, name, namespace, at_ms).await?,
+        None => about_complete(&api, &caller, name, namespace).await?,
+    };
     if question.with.len() > WITH_MAX {
         return Err(StatusError::bad_request("with: a what-if takes at most 256 resources"));
     }
@@ -98,6 +101,29 @@ pub(crate) async fn about(
     }
     let own = api.clone();
     api.read(move |held| about_now(&own, held, &document)).await?
+}
+
+/// Collects the inputs of a site from the last complete state, so that no script acts on half of a backlog.
+pub(crate) async fn about_complete(
+    api: &Api,
+    caller: &Caller,
+    site: &str,
+    namespace: Option<&str>,
+) -> Result<About, StatusError> {
+    let (document, own) = (readable_site(api, caller, site, namespace)?, api.clone());
+    let read = api.read(move |held| {
+        let complete = held.complete();
+        if complete.is_latest() || held.version(&document).is_none() {
+            return about_now(&own, held, &document);
+        }
+        let site = SiteFacts::collect_in(&complete, &document).map_err(StatusError::internal)?;
+        let site = site.ok_or_else(|| {
+            StatusError::not_yet("this node is catching up, and has no complete state of the site yet")
+        })?;
+        let inputs = NamespaceInputs::collect_all_in(&complete, document.namespace(), &mut own.model().pins);
+        Ok(About { desired: Arc::new(inputs.map_err(StatusError::internal)?), site, past: None })
+    });
+    read.await?
 }
 
 /// Collects the inputs of a question about one site as of now, in a turn of the owner.

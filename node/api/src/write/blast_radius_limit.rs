@@ -172,6 +172,9 @@ impl Collected {
 fn planned(api: &Api, held: &Held, request: WriteRequest) -> Result<(Plan, Vec<String>), StatusError> {
     let plan = Plan::new(api, held, request)?;
     let mut warnings = plan.warnings().to_vec();
+    if api.local().site.is_none() {
+        warnings.extend(warnings::of_provisional(held, plan.document()).map_err(StatusError::internal)?);
+    }
     if let Some(resource) = plan.resource() {
         let of_variables = warnings::of_variables(api, held, plan.document(), resource);
         warnings.extend(of_variables.map_err(StatusError::internal)?);

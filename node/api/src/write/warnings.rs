@@ -119,6 +119,16 @@ pub(crate) fn of_variables(
         .collect())
 }
 
+/// Returns a warning if a document has provisional events, which a change of it would release to the sites.
+pub(crate) fn of_provisional(held: &Held, document: &Document) -> Result<Option<String>, StoreError> {
+    let is_affected = held.is_stalled_in(document.namespace()) && held.complete().is_rewound(document)?;
+    Ok(is_affected.then(|| {
+        "it has changes from a transfer that did not finish, which sites do not run yet (see `driftless status`). Any \
+         change of it here releases them too, so check `driftless history`; a write without a change does not"
+            .to_owned()
+    }))
+}
+
 /// Adds warnings to an answer.
 pub(crate) fn with(mut answer: Response, warnings: &[String]) -> Response {
     for warning in warnings {

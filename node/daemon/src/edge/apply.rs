@@ -2,7 +2,7 @@
 //!
 //! Each round has these steps:
 //!
-//! 1. Read the changes of the replica, and resolve the site if they can matter. During a `catch_up`, the site resolves
+//! 1. Read the changes of the replica, and resolve the site if they can matter. During a catch-up, the site resolves
 //!    from the last complete state and its own writes.
 //! 2. If the desired configuration is not active, and no hold, missing `content` or window delays it, apply it (`take_up`).
 //!    The site's `cluster` gets its `goal` by the same rules.
@@ -16,7 +16,6 @@
 //! The edge tries again with growing pauses, until another configuration is desired.
 
 pub(super) mod active;
-mod catch_up;
 pub(super) mod check;
 mod cluster;
 mod content;
@@ -55,10 +54,10 @@ use super::checkpoints::Checkpoints;
 use super::status::{self, Condition, Report};
 use super::{Active, read, write};
 use crate::maintenance;
-use catch_up::CatchUp;
 use check::{Check, Checking};
 use cluster::Cluster;
 use content::Keeper;
+use desired::catch_up::CatchUp;
 use drift::Drift;
 use host::Host;
 use take_up::{Failure, goal};
@@ -311,8 +310,9 @@ impl Run {
             let mut matters = catch_up.follow(held) | news.documents.is_none();
             matters |= held.is_catching_up() && news.authority_changed;
             for document in news.documents.into_iter().flatten() {
-                // A backlog changes the complete state only when it is confirmed.
-                let is_visible = !held.is_catching_up() || document.is_site_written();
+                // A backlog changes the complete state only when it is confirmed, but a hold counts at once.
+                let is_visible =
+                    !held.is_catching_up() || document.is_site_written() || document.kind() == Kind::Site;
                 matters |= is_visible
                     && (can_matter(&place, document) || (has_content && document.kind() == Kind::Machine));
                 // A concurrent write may have replaced this node's report.

@@ -1,5 +1,7 @@
 //! The desired configuration, as last resolved, and whether the edge may apply it now.
 
+pub(super) mod catch_up;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +102,10 @@ fn read(
     let deciding: Vec<&Value> =
         [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
     let goal = has_cluster.then(|| Goal::of_view(complete, place, &resolution, &background)).flatten();
+    // A provisional hold counts too: it only keeps the site on a complete state, and everyone can already see it.
+    let latest = held.get(&facts.document)?.and_then(|site| read_hold(&site.resource["spec"]["hold"]));
+    let holds = read_hold(&spec["hold"]).into_iter().chain(latest);
+    let hold = holds.max_by_key(|hold| hold.until_ms.unwrap_or(u64::MAX));
     let wanted = Wanted {
         goal: goal.map(|goal| Arc::new(json!(goal)).into()),
         windows: Windows::of(&deciding, WINDOW),
@@ -107,7 +113,7 @@ fn read(
         admission: Admission::of(inputs, &facts, &resolution),
         modes: Modes::of(&profiles),
         outcome: judge(place, &resolution, background.cluster.objects, spec["allowEmpty"] == true),
-        hold: read_hold(&spec["hold"]),
+        hold,
         expiries,
     };
     Ok((wanted, interest))

@@ -13,7 +13,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// The replica's catch-up as of the last round.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct CatchUp {
+pub(in crate::edge::apply) struct CatchUp {
     confirmations: u64,
     since: Option<Instant>,
     is_reported: bool,
@@ -21,18 +21,18 @@ pub(super) struct CatchUp {
 
 impl CatchUp {
     /// Reads the replica's state. Returns whether the complete state has advanced since the last call.
-    pub(super) fn follow(&mut self, replica: &Replica) -> bool {
+    pub(in crate::edge::apply) fn follow(&mut self, replica: &Replica) -> bool {
         self.since = replica.is_catching_up().then(|| self.since.unwrap_or_else(Instant::now));
         self.is_reported = self.since.is_some_and(|since| since.elapsed() >= REPORT_AFTER);
         std::mem::replace(&mut self.confirmations, replica.confirmations()) != self.confirmations
     }
 
     /// Returns the time until the catch-up has to be reported, unless it already is.
-    pub(super) fn until_reported(&self) -> Option<Duration> {
+    pub(in crate::edge::apply) fn until_reported(&self) -> Option<Duration> {
         self.since.filter(|_| !self.is_reported).map(|since| REPORT_AFTER.saturating_sub(since.elapsed()))
     }
 
-    pub(super) fn condition(&self) -> Option<Condition> {
+    pub(in crate::edge::apply) fn condition(&self) -> Option<Condition> {
         let message = "the node has received part of a backlog, and runs the last complete state until the rest arrives";
         self.is_reported.then(|| Condition::new(CATCHING_UP, "True", "PartialBacklog", message))
     }

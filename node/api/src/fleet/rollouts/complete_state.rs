@@ -1,0 +1,70 @@
+//! Keeps rollouts going while a hub holds the unfinished transfer of a hub that has vanished.
+//!
+//! Sites resolve without those provisional events, so they never report the hash that this hub computes with them. The
+//! coordinator therefore compares their reports with the last complete state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use driftless_core::name::Document;
+use driftless_core::resolve::Likeness;
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use driftless_fleet::inputs::{NamespaceInputs, SiteFacts};
+
+use crate::Api;
+use crate::fleet::resolved_site::{Outcome, Resolved};
+use crate::fleet::resolved_sites::EverySite;
+use crate::http::status_error::StatusError;
+use crate::threads::blocking;
+
+/// Returns `latest`, or the same sites resolved from the last complete state if the namespace's catch-up has stalled.
+///
+/// A rollout whose own document has provisional events keeps `latest` and waits, because sites may not know its wave.
+pub(super) async fn unless_stalled(
+    api: &Api,
+    moving: &Document,
+    latest: EverySite,
+) -> Result<EverySite, StatusError> {
+    let (own, moving, sites) = (api.clone(), moving.clone(), Arc::clone(&latest));
+    let read = api.read(move |held| collect(&own, held, &moving, &sites));
+    let Some((inputs, sites)) = read.await?.map_err(StatusError::internal)? else { return Ok(latest) };
+    blocking(move || {
+        let (many, mut alike) = (inputs.of_many(), BTreeMap::new());
+        let resolved = sites.iter().map(|facts| {
+            let inputs = many.inputs(facts);
+            let resolve = || Arc::new(Outcome::of(&inputs));
+            let shared = |likeness| Arc::clone(alike.entry(likeness).or_insert_with(resolve));
+            let outcome = Likeness::of(&inputs).map_or_else(resolve, shared);
+            (facts.document.clone(), Arc::new(Resolved { facts: Arc::clone(facts), outcome }))
+        });
+        Arc::new(resolved.collect())
+    })
+    .await
+}
+
+type CompleteInputs = (NamespaceInputs, Vec<Arc<SiteFacts>>);
+
+fn collect(
+    api: &Api,
+    held: &Held,
+    moving: &Document,
+    latest: &EverySite,
+) -> Result<Option<CompleteInputs>, StoreError> {
+    if !held.is_stalled_in(moving.namespace()) || !api.damaged().all().is_empty() {
+        return Ok(None);
+    }
+    let complete = held.complete();
+    if complete.is_rewound(moving)? {
+        return Ok(None);
+    }
+    let mut sites = Vec::with_capacity(latest.len());
+    for (site, resolved) in latest.iter() {
+        match complete.is_rewound(site)? {
+            true => sites.extend(SiteFacts::collect_in(&complete, site)?.map(Arc::new)),
+            false => sites.push(Arc::clone(&resolved.facts)),
+        }
+    }
+    let inputs = NamespaceInputs::collect_all_in(&complete, moving.namespace(), &mut api.model().pins)?;
+    Ok(Some((inputs, sites)))
+}
