@@ -203,6 +203,17 @@ impl Blobs {
         namespaces.into_iter().map(str::to_owned).collect()
     }
 
+    /// Returns the blobs of a namespace, partial ones included.
+    pub(crate) fn ids_in(&self, namespace: &str) -> Vec<BlobId> {
+        self.index()
+            .files
+            .keys()
+            .map(|(id, _)| id)
+            .filter(|id| id.namespace() == namespace)
+            .cloned()
+            .collect()
+    }
+
     /// Opens a blob that this run has hashed, and returns its size too.
     pub fn read(&self, id: &BlobId, now_ms: u64) -> Result<(File, u64), BlobError> {
         self.check(id, 0, now_ms)?;

@@ -127,6 +127,11 @@ impl Planner {
         self.memory.has_whole_catalog = true;
     }
 
+    /// Sets the namespaces whose catalog cannot be read. All their blobs stay pinned, since any of them may be needed.
+    pub fn set_unreadable(&mut self, namespaces: BTreeSet<String>) {
+        self.memory.unreadable = namespaces;
+    }
+
     /// Tells the store what stays, and returns the releases in the order in which to fetch them.
     ///
     /// Each release of a version in [`Wishes::runs`] counts as running, unless its app has keys and other content
@@ -181,6 +186,9 @@ impl Planner {
                 let claim = claims.entry(id).or_insert(holding.claim());
                 *claim = holding.claim().max(*claim);
             }
+        }
+        for namespace in &self.memory.unreadable {
+            claims.extend(self.blobs.ids_in(namespace).into_iter().map(|id| (id, Claim::Pinned)));
         }
         self.blobs.keep(claims, now_ms)?;
         for holding in &mut holdings {

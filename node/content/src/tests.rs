@@ -68,6 +68,23 @@ fn a_blob_that_nothing_names_stays_for_a_day() {
 }
 
 #[test]
+fn content_of_an_unreadable_namespace_stays_until_it_is_readable_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let blobs = Arc::clone(&open(dir.path(), 100).blobs);
+    put(&blobs, &[1; 100]).unwrap();
+    let mut planner = Planner::open(Arc::clone(&blobs)).unwrap();
+    let mut stays_for_days = |unreadable: &str, first: u64| {
+        planner.set_unreadable([unreadable.to_owned()].into());
+        for day in first..first + 3 {
+            planner.plan(&Wishes::default(), NOW_MS + day * UNNAMED_STAY_MS).unwrap();
+        }
+        blobs.size(&id(&[1; 100])).is_some()
+    };
+    assert!(stays_for_days(NAMESPACE, 0));
+    assert!(!stays_for_days("other", 3));
+}
+
+#[test]
 fn a_push_that_is_wrong_or_breaks_off_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let blobs = Arc::clone(&open(dir.path(), 100).blobs);

@@ -24,6 +24,8 @@ pub(super) struct Memory {
     saved: Pins,
     /// See [`super::Planner::expect_whole_catalog`].
     pub(super) has_whole_catalog: bool,
+    /// See [`super::Planner::set_unreadable`].
+    pub(super) unreadable: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -44,7 +46,7 @@ impl Memory {
                 Pins::default()
             }),
         };
-        Ok(Self { now: saved.clone(), saved, has_whole_catalog: false })
+        Ok(Self { now: saved.clone(), saved, ..Self::default() })
     }
 
     /// Returns each release with its need. It notes which releases have stopped running.
@@ -57,6 +59,9 @@ impl Memory {
         let replaced: BTreeSet<&Version> = admitted.values().map(|release| &release.version).collect();
         let mut runs = known.clone();
         runs.retain(|key, release| {
+            if self.unreadable.contains(&release.version.namespace) {
+                return ran.contains_key(key);
+            }
             let goes_on =
                 ran.contains_key(key) && (listed.contains_key(key) || !replaced.contains(&release.version));
             wishes.runs.contains(&release.version) && (admitted.contains_key(key) || goes_on)
@@ -69,6 +74,7 @@ impl Memory {
             let apps: BTreeSet<_> = wishes.runs.iter().map(|runs| (&runs.namespace, &runs.app)).collect();
             self.now.before.retain(|release| {
                 listed.contains_key(&Self::key(release))
+                    || self.unreadable.contains(&release.version.namespace)
                     || apps.contains(&(&release.version.namespace, &release.version.app))
             });
         }

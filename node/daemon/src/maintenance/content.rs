@@ -6,7 +6,7 @@ pub(crate) mod catalog;
 mod fetch;
 pub(crate) mod releasing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub(crate) struct Wanted {
     pub(crate) admitted: Vec<Arc<Release>>,
     /// The needs that have to wait for a window, each with the reason.
     pub(crate) delays: BTreeMap<Need, String>,
+    /// The namespaces whose catalog a hub cannot read: see [`Planner::set_unreadable`].
+    pub(crate) unreadable: BTreeSet<String>,
 }
 
 /// Runs until the node stops. It removes nothing before it knows what the node wants.
@@ -66,6 +68,7 @@ pub(crate) async fn keep(
             let (blobs, now) = (Arc::clone(&content.blobs), Arc::clone(&now));
             (planner, planned) = on_disk(move || {
                 scrub_some(&blobs, scrub);
+                planner.set_unreadable(now.unreadable.clone());
                 let planned = planner.plan_admitting(&now.wishes, &now.admitted, now_ms());
                 (planner, planned)
             })

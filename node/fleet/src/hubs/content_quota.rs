@@ -39,9 +39,17 @@ pub fn read(replica: &Replica, on_invalid: impl Fn(&str, &str)) -> Result<Quotas
         let new = scope.namespace().filter(|name| *name != NAMESPACE && !quotas.contains_key(*name));
         quotas.extend(new.filter(|_| replica.documents_in(scope) > 0).map(|name| (name.to_owned(), None)));
     }
-    for profile in replica.list(Kind::Profile, Some(NAMESPACE), &LabelSelector::new())? {
+    for document in replica.names(Kind::Profile, Some(NAMESPACE), &LabelSelector::new()) {
+        let namespace = document.name();
+        let profile = match replica.get(&document) {
+            Err(error @ StoreError::Damaged { .. }) => {
+                on_invalid(namespace, &error.to_string());
+                None
+            }
+            profile => profile?,
+        };
+        let Some(profile) = profile else { continue };
         let Some(text) = profile.resource["metadata"]["annotations"][QUOTA].as_str() else { continue };
-        let namespace = profile.document.name();
         match parse(text) {
             Ok(bytes) => drop(quotas.insert(namespace.to_owned(), Some(bytes))),
             Err(why) => on_invalid(namespace, &why),

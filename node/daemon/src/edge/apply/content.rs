@@ -195,7 +195,7 @@ impl Keeper {
         admitted.retain(|release| {
             wishes.runs.contains(&release.version) && self.admits(needs, active, release, now_ms)
         });
-        let now = Some(Arc::new(Wanted { wishes, admitted, delays: delays.collect() }));
+        let now = Some(Arc::new(Wanted { wishes, admitted, delays: delays.collect(), ..Wanted::default() }));
         let is_first = self.wanted.borrow().is_none();
         self.wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
         if is_first && needs.has_content() {

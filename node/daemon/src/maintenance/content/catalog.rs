@@ -32,6 +32,10 @@ struct Catalog {
     /// The namespaces that have blobs or releases with content.
     namespaces: BTreeSet<String>,
     quotas: Quotas,
+    /// The namespaces that could not be read in the last look, because of a damaged document for example.
+    unreadable: BTreeSet<String>,
+    /// The wishes of the last look. An unreadable namespace keeps its share of them.
+    wishes: Arc<Wishes>,
 }
 
 /// Follows the replica until the node stops.
@@ -47,7 +51,8 @@ pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Opt
         match catalog.look(&api, blobs, has_blobs_changed).await {
             Ok(Some(wishes)) => {
                 let admitted = wishes.releases.clone();
-                let now = Some(Arc::new(Wanted { wishes, admitted, ..Wanted::default() }));
+                let unreadable = catalog.unreadable.clone();
+                let now = Some(Arc::new(Wanted { wishes, admitted, unreadable, ..Wanted::default() }));
                 wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
             }
             Ok(None) => {}
@@ -62,6 +67,8 @@ pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Opt
         tokio::select! {
             grown = positions.changed() => if grown.is_err() { return },
             Ok(()) = blobs_changed.changed() => blobs_changed.mark_changed(),
+            // A repair need not move the position.
+            () = sleep(RETRY), if !catalog.unreadable.is_empty() => {}
         }
     }
 }
@@ -79,13 +86,28 @@ impl Catalog {
         let matters;
         (*self, matters) = read.await?.map_err(StatusError::internal)?;
         blobs.set_quotas(self.quotas.clone());
-        if !matters && !has_blobs_changed {
+        if !matters && !has_blobs_changed && self.unreadable.is_empty() {
             return Ok(None);
         }
         self.namespaces.extend(blobs.namespaces());
         let mut wishes = Wishes::default();
         for namespace in &self.namespaces {
-            let inputs = api.desired(namespace).await?;
+            let inputs = match api.desired(namespace).await {
+                Ok(inputs) => inputs,
+                Err(error) => {
+                    if self.unreadable.insert(namespace.clone()) {
+                        tracing::warn!(namespace, %error, "the hub cannot read this catalog, and keeps all of its content");
+                    }
+                    let Wishes { releases, runs, .. } = &*self.wishes;
+                    let is_own = |version: &Version| version.namespace == *namespace;
+                    wishes
+                        .releases
+                        .extend(releases.iter().filter(|release| is_own(&release.version)).cloned());
+                    wishes.runs.extend(runs.iter().filter(|version| is_own(version)).cloned());
+                    continue;
+                }
+            };
+            self.unreadable.remove(namespace);
             // A push brings the blobs first. The hub then finds that it holds a release.
             let is_here = |resource: &Value| {
                 let first = resource["spec"]["artifacts"].get(0).unwrap_or(&resource["spec"]);
@@ -102,6 +124,7 @@ impl Catalog {
                 version,
             }));
         }
+        self.wishes = Arc::new(wishes.clone());
         Ok(Some(wishes))
     }
 
@@ -129,14 +152,18 @@ impl Catalog {
         Ok(changed.iter().any(|document| self.namespaces.contains(document.namespace())))
     }
 
-    fn find_content(&mut self, held: &Held, mut releases: Vec<Document>) -> Result<(), StoreError> {
-        releases.retain(|release| !self.namespaces.contains(release.namespace()));
-        held.get_each(&releases, &mut |view| {
-            if Release::has_content(&view.resource) {
-                self.namespaces.insert(view.document.namespace().to_owned());
+    fn find_content(&mut self, held: &Held, releases: Vec<Document>) -> Result<(), StoreError> {
+        for release in releases {
+            if self.namespaces.contains(release.namespace()) {
+                continue;
             }
-            Ok(())
-        })
+            let may_have_content = match held.get(&release) {
+                Err(StoreError::Damaged { .. }) => true,
+                view => view?.is_some_and(|view| Release::has_content(&view.resource)),
+            };
+            self.namespaces.extend(may_have_content.then(|| release.namespace().to_owned()));
+        }
+        Ok(())
     }
 }
 
