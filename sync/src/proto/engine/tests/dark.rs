@@ -181,8 +181,8 @@ fn a_site_that_was_dark_for_a_year_brings_its_writes_once_through_whichever_hub(
 fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_once() {
     let mut year = Year::passed();
     let written = year.of_machines(year.edge);
-    for (round, frames) in [3, 8, 12, 14, 8].into_iter().enumerate() {
-        let hub = year.hubs[round % 2];
+    let crash_after = |year: &mut Year, frames: usize| {
+        let hub = year.hubs[frames % 2];
         year.world.start(year.edge, hub);
         for _ in 0..frames {
             year.world.step();
@@ -192,7 +192,15 @@ fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_onc
         year.world.disconnect(year.edge, hub, "power lost");
         year.world.run();
         year.restart(disk);
+    };
+    // Each crash comes one frame later, until one interrupts the upload. An early one follows.
+    for frames in 3..30 {
+        crash_after(&mut year, frames);
+        if year.of_machines(year.hubs[0]).len() > 100 {
+            break;
+        }
     }
+    crash_after(&mut year, 3);
     let world = &year.world;
     let edge = year.edge;
     assert_ne!(world.digests(year.hubs[0], edge), world.digests(edge, edge), "no crash came too late");
