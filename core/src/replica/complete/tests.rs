@@ -82,37 +82,6 @@ fn local_override_applies_over_the_last_complete_state_and_survives_a_restart() 
 }
 
 #[test]
-fn record_survives_restarts_but_not_a_run_of_an_older_release() {
-    let (mut hub, mut disk) = (node(HUB), node(EDGE).store().fork());
-    set_profile(&mut hub, "base", 1);
-    let run = |disk: MemoryStore, started_ms: u64| {
-        let mut edge = open_site(disk, EDGE, started_ms);
-        transfer(&hub, &mut edge, usize::MAX);
-        put(
-            &mut edge,
-            Kind::SiteStatus,
-            "acme",
-            "store-1",
-            json!({"status": {"active": started_ms.to_string()}}),
-        );
-        edge.commit().unwrap();
-        edge.store().fork()
-    };
-    for started_ms in [1_000, 2_000] {
-        disk = run(disk, started_ms);
-        assert!(open_site(disk.fork(), EDGE, 9_000).is_catching_up());
-    }
-    // An older release neither reads nor changes the record.
-    let (key, mut without, mut with) = (keys::local("provisional"), Batch::default(), Batch::default());
-    with.put(key.clone(), disk.get(&key).unwrap().unwrap());
-    without.delete(key);
-    disk.apply(without).unwrap();
-    disk = run(disk, 3_000);
-    disk.apply(with).unwrap();
-    assert_eq!(shown(&open_site(disk, EDGE, 9_000).complete()), shown(&hub.latest()));
-}
-
-#[test]
 fn own_write_exposes_only_the_provisional_events_of_its_document() {
     let (mut hub, mut other) = (node(HUB), node(OTHER_HUB));
     ["edited", "untouched"].into_iter().for_each(|name| set_profile(&mut hub, name, 1));

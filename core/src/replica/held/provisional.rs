@@ -8,7 +8,7 @@
 //! whenever a watermark is confirmed.
 //!
 //! ```text
-//! record = position varint | start of the run that wrote it, in ms, varint; 0 at a hub | watermark
+//! record = position varint | watermark
 //! ```
 
 use std::ops::ControlFlow;
@@ -18,7 +18,6 @@ use crate::event::codec::{DecodeError, Reader, Writer};
 use crate::event::watermark::Watermark;
 use crate::name::Scope;
 use crate::replica::held::Held;
-use crate::replica::held::signer::OWN;
 use crate::store::{Batch, StoreError, VALUE_BYTES_MAX, keys};
 
 /// Name of the local record.
@@ -38,8 +37,6 @@ pub(in crate::replica) struct Provisional {
     pub(in crate::replica) defers_writes: bool,
     /// Number of commits in this run that confirmed something.
     pub(in crate::replica) version: u64,
-    /// Whether the stored record is from an earlier run.
-    is_inherited: bool,
     /// Whether the store has the record, and whether the next commit must replace it.
     is_stored: bool,
     is_outdated: bool,
@@ -99,9 +96,6 @@ impl Held {
     /// A crash may keep any prefix of the batches. The record is therefore written before the first provisional
     /// event, and advanced only after the last event of the watermark that advances it.
     pub(in crate::replica) fn commit_log(&mut self) -> Result<(), StoreError> {
-        if std::mem::take(&mut self.provisional.is_inherited) {
-            self.put_record(&self.provisional.boundary.clone())?;
-        }
         let had_provisional = !self.provisional.boundary.is_empty();
         let is_changed = self.apply_confirmations() | std::mem::take(&mut self.provisional.is_outdated);
         let is_complete = self.provisional.boundary.is_empty();
@@ -113,7 +107,7 @@ impl Held {
         if is_complete && std::mem::take(&mut self.provisional.is_stored) {
             last.delete(keys::local(RECORD));
         } else if !is_complete && is_changed {
-            let record = self.encode_record(self.log.assigned(), &self.provisional.boundary);
+            let record = encode(self.log.assigned(), &self.provisional.boundary);
             // Beyond some 250,000 chains the previous record stays, which describes an older complete state.
             if record.len() <= VALUE_BYTES_MAX {
                 last.put(keys::local(RECORD), record);
@@ -134,25 +128,9 @@ impl Held {
         if std::mem::replace(&mut self.provisional.is_stored, true) {
             return Ok(());
         }
-        self.put_record(&Watermark::default())
-    }
-
-    /// Writes the record as of the durable position.
-    fn put_record(&mut self, boundary: &Watermark) -> Result<(), StoreError> {
-        let (record, mut batch) = (self.encode_record(self.log.position(), boundary), Batch::default());
-        if record.len() > VALUE_BYTES_MAX {
-            return Ok(());
-        }
-        batch.put(keys::local(RECORD), record);
+        let mut batch = Batch::default();
+        batch.put(keys::local(RECORD), encode(self.log.position(), &Watermark::default()));
         self.log.store_mut().apply(batch)
-    }
-
-    fn encode_record(&self, position: u64, boundary: &Watermark) -> Vec<u8> {
-        let mut writer = Writer::default();
-        writer.varint(position);
-        writer.varint(self.signer.boot(OWN).started_ms().unwrap_or_default());
-        boundary.encode(&mut writer);
-        writer.bytes
     }
 
     /// Advances the boundary to the staged confirmations. Returns whether it moved.
@@ -192,28 +170,20 @@ impl Held {
             Err(StoreError::Damaged { .. }) => None,
             Err(error) => return Err(error),
         };
-        let (position, started_ms, boundary) = decoded.unwrap_or_else(|| {
+        let (position, boundary) = decoded.unwrap_or_else(|| {
             tracing::error!(
                 "the record of an unfinished catch-up is damaged; all hub events are provisional"
             );
             Default::default()
         });
-        let mut provisional =
-            Provisional { boundary, is_stored: true, is_inherited: true, ..Provisional::default() };
-        let (own, mut has_older_release_run) = (self.signer.author(OWN), false);
+        let mut provisional = Provisional { boundary, is_stored: true, ..Provisional::default() };
         for (scope, _) in self.catalog.scopes().filter(|(scope, _)| Watermark::tracks_scope(scope)) {
             self.log.visit(scope, position, &mut |entry| {
-                let is_later_run = started_ms > 0 && entry.chain.boot.started_ms() > Some(started_ms);
-                has_older_release_run |= entry.chain.author == own && is_later_run;
                 if self.is_tracked(scope, &entry.chain) {
                     provisional.mark(scope, entry.chain, entry.first_seq.saturating_sub(1));
                 }
                 ControlFlow::Continue(())
             })?;
-        }
-        // A run that wrote without updating the record was one of an older release, which has applied every event.
-        if has_older_release_run {
-            provisional = Provisional { is_stored: true, ..Provisional::default() };
         }
         // An empty boundary needs no record, and one that names a lost position must not hide later events.
         provisional.is_outdated = provisional.boundary.is_empty() || position > self.log.position();
@@ -223,8 +193,15 @@ impl Held {
     }
 }
 
-fn decode(record: &[u8]) -> Result<(u64, u64, Watermark), DecodeError> {
+fn encode(position: u64, boundary: &Watermark) -> Vec<u8> {
+    let mut writer = Writer::default();
+    writer.varint(position);
+    boundary.encode(&mut writer);
+    writer.bytes
+}
+
+fn decode(record: &[u8]) -> Result<(u64, Watermark), DecodeError> {
     let mut reader = Reader::new(record);
-    let decoded = (reader.varint("position")?, reader.varint("start")?, Watermark::decode(&mut reader)?);
+    let decoded = (reader.varint("position")?, Watermark::decode(&mut reader)?);
     reader.end("provisional record").map(|()| decoded)
 }
