@@ -74,7 +74,7 @@ struct Search<'a> {
 #[derive(Default)]
 struct SearchProgress {
     is_signed: bool,
-    /// Whether a signature names the image, whoever made it.
+    /// Whether a signature names the image, regardless of its key.
     has_signature: bool,
     lacks_blob: bool,
     files: usize,
