@@ -185,11 +185,18 @@ impl Replica {
 
     /// Writes a small record of this node's own; durable when it returns. `None` removes it.
     pub fn set_local(&mut self, key: &str, value: Option<Vec<u8>>) -> Result<(), StoreError> {
+        self.set_locals(vec![(key, value)])
+    }
+
+    /// Writes several local records atomically, as [`Replica::set_local`] writes one.
+    pub fn set_locals(&mut self, records: Vec<(&str, Option<Vec<u8>>)>) -> Result<(), StoreError> {
         self.check_writable()?;
         let mut batch = Batch::default();
-        match value {
-            Some(value) => batch.put(keys::local(key), value),
-            None => batch.delete(keys::local(key)),
+        for (key, value) in records {
+            match value {
+                Some(value) => batch.put(keys::local(key), value),
+                None => batch.delete(keys::local(key)),
+            }
         }
         self.documents.held.log.store_mut().apply(batch)?;
         self.documents.held.log.store_mut().flush()

@@ -33,6 +33,7 @@ use crate::{EdgeOptions, Runtime};
 
 pub use crate::Active;
 pub use apply::Applier;
+pub(crate) use apply::active::adopt_from_older_release;
 pub use apply::check::Check;
 #[doc(hidden)]
 pub use apply::files as render;

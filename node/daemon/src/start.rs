@@ -436,6 +436,10 @@ impl Start {
             if let Some((key, boot)) = further {
                 replica.add_author(key, boot);
             }
+            // A full disk or a damaged record must not keep the edge from serving its active configuration.
+            if let Err(error) = edge::adopt_from_older_release(&mut replica) {
+                tracing::warn!(%error, "cannot check whether an older release applied the active configuration");
+            }
             let mut node = Node::new(replica, engine, scrub_within, Some(dir));
             node.engine.offer_blobs();
             required.into_iter().for_each(|required| node.engine.require_scopes(required));

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use driftless_core::event::watermark::Watermark;
 use driftless_core::resolve::{Resolution, short};
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
@@ -14,6 +15,8 @@ use serde_json::{Value, json};
 
 /// Name of the node's own record of the active configuration.
 const KEY: &str = "active";
+/// Name of the record with the BLAKE3 hash of [`KEY`]. Older releases replace that record without updating this one.
+const CHECKSUM: &str = "active-checksum";
 /// Name of the record that an `--on-change` command may have given the application another configuration.
 const TAKING_UP: &str = "taking-up";
 /// Maximum number of profiles in a site's status, highest priority first. With names of any length, they fit
@@ -105,8 +108,29 @@ pub(in crate::edge) fn load(held: &Held) -> Result<Option<Config>, StoreError> {
 
 /// Stores the active configuration, and that the application has it. Both are durable when this returns.
 pub(in crate::edge) fn store(held: &mut Held, config: &Config) -> Result<(), StoreError> {
-    held.set_local(KEY, Some(config.0.to_string().into_bytes()))?;
-    taken_up(held)
+    let record = config.0.to_string().into_bytes();
+    held.set_locals(vec![(CHECKSUM, Some(checksum(&record))), (KEY, Some(record)), (TAKING_UP, None)])
+}
+
+/// Confirms all provisional events if an older release has applied a configuration since this release last ran.
+///
+/// Such a release applies every stored event, so returning to the last complete state would move the site backwards.
+/// This must run before the first session, whose events it would confirm too.
+pub(crate) fn adopt_from_older_release(held: &mut Held) -> Result<(), StoreError> {
+    let Some(expected) = held.local(KEY)?.map(|record| checksum(&record)) else { return Ok(()) };
+    if held.local(CHECKSUM)?.is_some_and(|stored| *stored == *expected) {
+        return Ok(());
+    }
+    if held.is_catching_up() {
+        let stored: Watermark = held.provisional_heads().collect();
+        held.confirm(&stored);
+        held.commit()?;
+    }
+    held.set_local(CHECKSUM, Some(expected))
+}
+
+fn checksum(record: &[u8]) -> Vec<u8> {
+    blake3::hash(record).as_bytes().to_vec()
 }
 
 /// Records that the application may have another configuration from now on. The record is durable when this
