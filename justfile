@@ -2,13 +2,17 @@
 check:
     bash .ci/run
 
-# The tests.
+# The first tier of tests.
 test:
     cargo test --workspace
 
+# Many simulator seeds, and mutation testing.
+long:
+    .ci/long
+
 # A fleet on this machine.
 demo:
-    cargo run --release -- demo
+    cargo run -- demo
 
 # Formatting and lints.
 lint:

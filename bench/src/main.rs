@@ -15,7 +15,7 @@ mod virtual_fleet;
 use clap::Parser as _;
 
 /// The allocator of the daemons, because some measurements run hubs and edges in this program.
-#[cfg(not(target_env = "msvc"))]
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -52,6 +52,7 @@ fn a_crowd_is_in_sync_again_after_a_kill_of_its_hub() {
 }
 
 #[test]
+#[ignore = "second tier: needs docker-registry"]
 fn clients_pull_from_both_registries() {
     if Command::new("docker-registry").arg("--version").output().is_err() {
         return skipped("docker-registry", "it is not installed");

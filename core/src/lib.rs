@@ -5,6 +5,7 @@
 //! nothing of networks or clocks. Only the store adapter for disks touches files.
 
 pub mod authority;
+pub mod capability;
 pub mod document;
 pub mod event;
 pub mod ids;

@@ -37,7 +37,7 @@ pub use cluster::Cluster;
 pub use impact::{Impact, Masked, PathChange, Reach, Reaching, Standing, Subject, impact, impact_unmasked};
 pub use likeness::Likeness;
 pub use select::{REGION_LABEL, UNKNOWN_REVISION, unprotected};
-pub use variables::Variable;
+pub use variables::{Variable, VariableOrigin};
 pub use why::{Contribution, ExplainError, Explanation, Violation, WhyNot};
 pub use why::{explain, violations, why_not};
 

@@ -8,6 +8,7 @@ mod data;
 mod encodings;
 pub mod random;
 mod skip;
+mod tier;
 
 use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
@@ -20,6 +21,7 @@ use crate::store::{MemoryStore, Store};
 pub use self::data::shared_data;
 pub use self::encodings::{EncodingTable, EncodingUse};
 pub use self::skip::skipped;
+pub use self::tier::{cases, is_second_tier};
 
 /// Returns the key with this number.
 pub fn key(number: u16) -> SigningKey {

@@ -44,12 +44,13 @@ pub fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == live::REQUEST) {
         return complete().map_or_else(report, |()| ExitCode::SUCCESS);
     }
+    driftless_api::COMMIT.get_or_init(|| env!("DRIFTLESS_COMMIT"));
     let cli = match parse() {
         Ok(cli) => cli,
         Err(error) => return not_understood(&error),
     };
     // An edge may replace its own process here, so this runs before any thread starts or file opens.
-    let heap = if matches!(cli.command, Command::Edge(_)) {
+    let heap = if cfg!(feature = "jemalloc") && matches!(cli.command, Command::Edge(_)) {
         driftless_daemon::edge::heap::keep_small()
     } else {
         Ok(())

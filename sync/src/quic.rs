@@ -144,7 +144,10 @@ where
         _ => reason,
     };
     let silent = if is_silent { pulse.silent() } else { silence(connection, pulse) };
-    connection.close(VarInt::from_u32(0), reason.as_bytes());
+    // The caller can still read the peer's close code from a connection that is not closed twice.
+    if connection.close_reason().is_none() {
+        connection.close(VarInt::from_u32(0), reason.as_bytes());
+    }
     Ended { reason, silent }
 }
 

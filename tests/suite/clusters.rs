@@ -69,8 +69,9 @@ fn run(fleet: &Fleet, line: &str) -> Outcome {
 
 /// Pushes objects as a release of an app in the namespace `pos`.
 fn push(fleet: &Fleet, app: &str, version: &str, objects: &[Value]) {
-    let file = fleet
-        .file("release.yaml", &objects.iter().map(|object| format!("---\n{object}\n")).collect::<String>());
+    let json: String = objects.iter().map(|object| format!("---\n{object}\n")).collect();
+    // JSON leaves these control characters as they are, but YAML needs them escaped.
+    let file = fleet.file("release.yaml", &json.replace('\u{7f}', "\\u007f").replace('\u{85}', "\\u0085"));
     run(fleet, &format!("catalog push {file} --app {app} --version {version} --no-images")).ok();
     run(fleet, &format!(r#"patch app/{app} -p {{"spec":{{"namespace":"pos"}}}}"#)).ok();
 }

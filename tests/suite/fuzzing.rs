@@ -5,12 +5,13 @@
 
 use std::time::Instant;
 
+use driftless_core::testing::cases;
 use driftless_tests::fuzzing::{TARGETS, committed, corpus, run, seeds};
 
-/// The default number of inputs for one target.
-const INPUTS: u64 = 20_000;
+/// The number of inputs for one target in the second tier.
+const INPUTS: u32 = 20_000;
 /// The default number for targets that create a replica for each input.
-const INPUTS_OF_REPLICAS: u64 = 2_000;
+const INPUTS_OF_REPLICAS: u32 = 2_000;
 
 #[test]
 fn no_input_makes_a_reader_or_the_engine_panic() {
@@ -23,7 +24,7 @@ fn no_input_makes_a_reader_or_the_engine_panic() {
     {
         let is_costly = matches!(*name, "bundle" | "engine" | "merging");
         let usual = if is_costly { INPUTS_OF_REPLICAS } else { INPUTS };
-        let count = number("DRIFTLESS_FUZZ_INPUTS").unwrap_or(usual);
+        let count = number("DRIFTLESS_FUZZ_INPUTS").unwrap_or(cases(usual).into());
         let seeds = seeds_of(name);
         seeds.iter().for_each(|seed| target(seed));
         let began = now();

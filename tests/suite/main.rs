@@ -1,7 +1,7 @@
 //! One binary for the tests that span several crates.
 //!
 //! `rig` starts real processes: hubs and edges with their own data directories, on QUIC, TLS and sled. Each test file
-//! covers one topic. `tidy` checks the rules of the source tree, and `simulation` runs without processes.
+//! covers one topic. `tidy` checks the rules of the source tree.
 #![allow(clippy::unwrap_used)]
 
 mod access;
@@ -17,5 +17,4 @@ mod operating;
 mod packages;
 mod released_items;
 mod rig;
-mod simulation;
 mod tidy;

@@ -13,6 +13,7 @@ use driftless_core::testing::skipped;
 use crate::rig::{Outcome, driftless};
 
 #[test]
+#[ignore = "second tier: needs dpkg-dev and root"]
 fn the_package_installs_starts_upgrades_and_leaves_only_data_on_a_clean_debian() {
     if has(&["dpkg-shlibdeps", "debootstrap", "systemd-nspawn"]) && may_isolate() {
         assert!(isolated("debian.sh").stdout.contains("only the data is left"));
@@ -20,6 +21,7 @@ fn the_package_installs_starts_upgrades_and_leaves_only_data_on_a_clean_debian()
 }
 
 #[test]
+#[ignore = "second tier: needs buildah"]
 fn the_image_runs_a_hub_and_an_edge_without_root() {
     if has(&["buildah", "ip"]) && may_isolate() {
         assert!(isolated("image.sh").stdout.contains("site.driftless.dev/store-17"));

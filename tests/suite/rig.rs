@@ -24,6 +24,7 @@ use tempfile::TempDir;
 
 pub(crate) use binary::driftless;
 pub(crate) use cli::{Outcome, without_settings};
+pub(crate) use curl::has_curl;
 pub(crate) use kubernetes::Kubernetes;
 pub(crate) use manifests::{LOCAL_OVERRIDE, MACHINE, PROFILE};
 pub(crate) use node::{Node, failed_start, pass, start_and_kill, start_unheard};

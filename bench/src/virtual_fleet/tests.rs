@@ -28,6 +28,7 @@ fn small_federation() -> File {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_federation_loses_nothing_and_receives_each_event_about_once() {
     let report = passes(&small_federation());
     assert!(report.acknowledged > 300, "{report:?}");
@@ -49,6 +50,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 /// The cost of a return at the hubs depends on the missed events, not on the size of the log.
 #[test]
+#[ignore = "second tier: large"]
 fn returning_costs_the_same_whatever_the_size_of_the_log() {
     let file = File { sites: 100, ..built_in("outage") };
     let small = passes(&file);

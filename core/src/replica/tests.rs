@@ -498,6 +498,7 @@ fn the_last_changes_are_found_by_position() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn no_commit_settles_much_more_than_it_writes_and_the_tail_stays_short() {
     let (mut a, mut b, _) = fleet();
     let log = OperationLog::default();
@@ -543,6 +544,7 @@ fn no_commit_settles_much_more_than_it_writes_and_the_tail_stays_short() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_crash_at_any_time_finds_documents_and_log_in_step() {
     let (a, ..) = fleet();
     for applies in [3, 40, 1_100, 1_290, 1_291, 1_292, 1_293, 1_294, 1_295, 1_296, 1_297] {

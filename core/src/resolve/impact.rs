@@ -300,8 +300,10 @@ fn deciding(
     found.retain(|name| masking.contains(name.as_str()));
     if found.is_empty() {
         let variables = explain(inputs, printed).map(|why| why.variables).unwrap_or_default();
-        let sources = variables.into_iter().filter_map(|(_, variable)| Some(variable?.source));
-        found.extend(sources.filter_map(|source| source.strip_prefix("override/").map(str::to_owned)));
+        found.extend(variables.iter().filter_map(|(_, variable)| match variable.as_ref()?.origin()? {
+            super::VariableOrigin::Override(name) => Some(name.to_owned()),
+            _ => None,
+        }));
     }
     found.sort();
     found.dedup();

@@ -23,6 +23,31 @@ pub struct Variable {
     pub source: String,
 }
 
+/// Where a variable's value comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VariableOrigin<'a> {
+    /// `spec.vars` of the override with this name.
+    Override(&'a str),
+    /// `spec.vars` of the site.
+    Site,
+    /// A fact of the site, such as `site.labels.country`.
+    Fact(&'a str),
+    /// The declaration in the profile with this name.
+    Default(&'a str),
+}
+
+impl Variable {
+    /// Parses [`Self::source`], whose four forms are part of the API and do not change.
+    pub fn origin(&self) -> Option<VariableOrigin<'_>> {
+        let after = |prefix: &str| self.source.strip_prefix(prefix);
+        (self.source == "site")
+            .then_some(VariableOrigin::Site)
+            .or_else(|| after("override/").map(VariableOrigin::Override))
+            .or_else(|| after("from ").map(VariableOrigin::Fact))
+            .or_else(|| after("default of profile/").map(VariableOrigin::Default))
+    }
+}
+
 /// The variables of one site. A declared variable without a value is `None`.
 pub(super) type Variables = BTreeMap<String, Option<Variable>>;
 

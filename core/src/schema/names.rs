@@ -60,17 +60,26 @@ pub fn owner_of(name: &str) -> Option<(&str, &str)> {
 
 /// Checks a label key: `[prefix/]name`. The prefix is a DNS name, and the name has at most 63 bytes.
 pub fn check_label_key(key: &str) -> Result<(), String> {
+    check_key("label", key)
+}
+
+/// Checks an annotation key, which follows the rule of label keys in any case.
+pub fn check_annotation_key(key: &str) -> Result<(), String> {
+    check_key("annotation", &key.to_lowercase())
+}
+
+fn check_key(of: &str, key: &str) -> Result<(), String> {
     let name = match key.split_once('/') {
         Some((prefix, name)) => {
-            check_name(prefix).map_err(|reason| format!("prefix of label key {key:?}: {reason}"))?;
+            check_name(prefix).map_err(|reason| format!("prefix of {of} key {key:?}: {reason}"))?;
             name
         }
         None => key,
     };
     if name.is_empty() {
-        return Err(format!("label key {key:?} has no name"));
+        return Err(format!("{of} key {key:?} has no name"));
     }
-    check_label_text(name).map_err(|reason| format!("label key {key:?} {reason}"))
+    check_label_text(name).map_err(|reason| format!("{of} key {key:?} {reason}"))
 }
 
 /// Checks a label value: empty, or at most 63 bytes of letters, digits, '-', '_' and '.'.

@@ -52,7 +52,7 @@ struct Value {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(256)))]
     #[test]
     fn memory_matches_the_model(steps in history(40)) {
         follow(steps, MemoryStore::new(), |mut store| {
@@ -63,7 +63,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(24)))]
     #[test]
     fn files_match_the_model(steps in history(25)) {
         for engine in StoreEngine::ALL {

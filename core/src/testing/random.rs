@@ -3,16 +3,17 @@
 //!
 //! SplitMix64 seeds it.
 
-/// Returns the seeds for a model's random cases, from 1 to `quick` by default.
+/// Returns the seeds for a model's random cases, from 1 to [`cases`](super::cases)`(second_tier)` by default.
 ///
 /// `DRIFTLESS_CASES` sets the number of cases, and `DRIFTLESS_SEED` sets the first seed.
-pub fn seeds(quick: u64) -> std::ops::Range<u64> {
+pub fn seeds(second_tier: u64) -> std::ops::Range<u64> {
     let number = |name: &str| {
         let text = std::env::var(name).ok()?;
         Some(text.parse::<u64>().unwrap_or_else(|_| panic!("{name} has to be a number, not {text:?}")))
     };
     let first = number("DRIFTLESS_SEED").unwrap_or(1);
-    first..first.saturating_add(number("DRIFTLESS_CASES").unwrap_or(quick))
+    let default = super::cases(u32::try_from(second_tier).unwrap_or(u32::MAX));
+    first..first.saturating_add(number("DRIFTLESS_CASES").unwrap_or(default.into()))
 }
 
 /// A stream of random numbers that a seed determines.

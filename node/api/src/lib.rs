@@ -43,6 +43,8 @@ use kubernetes::feed::Feeds;
 use kubernetes::resource_version::Versions;
 use threads::Slot;
 
+pub use kubernetes::discovery::COMMIT;
+
 // These are paths of the first release, kept so that programs that use them still compile.
 #[doc(hidden)]
 pub use driftless_format::time;

@@ -3,18 +3,17 @@
 //! The entries of a site's programs are in one scope of the site's own. Hubs hold it, and those nodes of the site whose
 //! programs have asked for it.
 //!
-//! Nodes of the first release end each session in which an entry occurs. So each hub states in its status that it knows
-//! entries. While a hub of the fleet does not, this node neither writes entries nor asks for them.
+//! Nodes of release 0.1.0 end each session in which an entry occurs. So while a hub of the fleet lacks the capability
+//! `entries`, this node neither writes entries nor asks for them.
 
+use driftless_core::capability::Capability;
 use driftless_core::name::Scope;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
 use driftless_fleet::hubs;
+use driftless_fleet::hubs::capabilities::{lacking, other_hubs};
 use driftless_store::{Error, Watchers};
 use driftless_sync::proto::{Interest, PeerKind};
-
-/// Field in the status of a hub that knows entries.
-pub(crate) const KNOWN: &str = "entries";
 
 /// What a node has to do with entries.
 #[derive(Debug, Default)]
@@ -33,7 +32,7 @@ enum Hubs {
     /// This node has not heard of any hub.
     #[default]
     Unheard,
-    /// This hub does not.
+    /// These hubs do not.
     Old(String),
     Ready,
 }
@@ -79,8 +78,10 @@ impl Entries {
 
 impl Hubs {
     fn of(replica: &Held) -> Result<Self, StoreError> {
-        Ok(match hubs::lacking(replica, KNOWN)? {
-            Some(name) => Self::Old(name),
+        Ok(match lacking(other_hubs(replica)?, Capability::Entries) {
+            Some(older) => {
+                Self::Old(older.nodes.into_iter().map(|hub| hub.name).collect::<Vec<_>>().join(", "))
+            }
             None if hubs::enrolled(replica)?.is_empty() => Self::Unheard,
             None => Self::Ready,
         })

@@ -120,6 +120,9 @@ fn alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
+/// Close code of a refusal that has no [`Reason`]. Releases before 0.3.0 use it for every refusal.
+const REFUSED: u32 = 2;
+
 /// Reason why a connection has no session.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
@@ -157,7 +160,11 @@ pub(crate) async fn session(
             {
                 revocation_notice::give(runtime, connection, peer.key, why).await;
             }
-            connection.close(2u32.into(), refused.to_string().as_bytes());
+            let (code, text) = match &refused {
+                Refused::Session(reason) => (reason.code(), reason.wire_text()),
+                other => (REFUSED, other.to_string()),
+            };
+            connection.close(code.into(), text.as_bytes());
             return refused.to_string();
         }
     };
@@ -190,13 +197,17 @@ pub(crate) async fn session(
         never = blobs::carry(runtime, id, link, offered) => match never {},
     };
     tracing::info!(session = id.0, peer = name, reason, "session ended");
-    let closed = reason.clone();
+    let (closed, close_reason) = (reason.clone(), connection.close_reason());
     let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
     open.session = None;
     // A node that stops has closed its sessions itself.
     let closed = runtime.owner.write_async(move |node| {
+        if let Some(quinn::ConnectionError::ApplicationClosed(close)) = close_reason {
+            let code = u32::try_from(close.error_code.into_inner()).unwrap_or(u32::MAX);
+            node.engine.note_peer_close(id, code, &String::from_utf8_lossy(&close.reason));
+        }
         node.closed(id, closed, silent_ms);
-        node.was_told_revoked()
+        node.engine.take_revocation_claim()
     });
     if closed.await.unwrap_or(false) {
         revocation_notice::ask(runtime);

@@ -65,13 +65,8 @@ pub struct Node {
     entries: Entries,
     /// Whether this is a hub whose own key was revoked.
     is_revoked: bool,
-    /// Whether a peer has recently said that this node's key was revoked. This alone proves nothing.
-    told_revoked: bool,
     pub(crate) rewrites: Rewrites,
 }
-
-/// Code for closing a session after the peer's farewell.
-const TOLD: u32 = 9;
 
 /// Connection to one peer.
 struct Link {
@@ -110,7 +105,6 @@ impl Node {
             room: Room::new(dir),
             rewrites: Rewrites::default(),
             is_revoked: false,
-            told_revoked: false,
             replica,
         };
         node.look_at_hubs();
@@ -206,11 +200,6 @@ impl Node {
     /// Returns whether this is a hub whose own key was revoked, as of the last maintenance.
     pub(crate) fn is_revoked(&self) -> bool {
         self.is_revoked
-    }
-
-    /// Returns whether a peer said that this node's key was revoked, since the last call.
-    pub(crate) fn was_told_revoked(&mut self) -> bool {
-        std::mem::take(&mut self.told_revoked)
     }
 
     /// Checks whether this hub's own key was revoked. If so, it ends all sessions, so that sites connect to
@@ -431,7 +420,6 @@ impl Node {
                     }
                 }
                 Output::Close { session, code, reason } => {
-                    self.told_revoked |= code == TOLD && reason.contains(&Reason::Revoked.to_string());
                     if let Some(link) = self.links.remove(&session) {
                         tracing::info!(session = session.0, code, reason, "session closed");
                         // If the queue is full, it is dropped with the link, which also closes the

@@ -201,6 +201,7 @@ async fn holds_all_sites(hub: &Daemon, writer: Author, is_revoked: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier: large"]
 async fn events_of_a_hub_at_thousands_of_sites_stand_when_its_key_is_revoked() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub-1");

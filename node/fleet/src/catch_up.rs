@@ -34,7 +34,7 @@ pub fn note(held: &mut Held) -> Result<(), StoreError> {
 /// Returns why the node refuses changes, or `None` if it takes them. Costs one read of the store.
 pub fn waits(held: &Held) -> Result<Option<&'static str>, StoreError> {
     let why = "this node was restored from a snapshot, and takes no changes until it has fetched its own \
-               later events from another hub (from the sites, where it is the only hub); `driftless peers` \
+               later events from a hub (the only hub of a fleet fetches them from the sites); `driftless peers` \
                shows its links. If no peer is left that has them, restore the node again with `--alone`";
     Ok(held.local(KEY)?.map(|_| why))
 }

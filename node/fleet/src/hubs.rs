@@ -1,12 +1,14 @@
-//! The hubs of the fleet, the features that they know, and the limits that they hold writes to.
+//! The hubs of the fleet, the capabilities of nodes, and the limits that hubs hold writes to.
 
+pub mod capabilities;
 pub mod content;
 pub mod content_quota;
 pub mod site_addresses;
 pub mod site_limit;
 
+use driftless_core::capability::Capability;
 use driftless_core::ids::Author;
-use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
+use driftless_core::name::Kind;
 use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
 
@@ -29,14 +31,10 @@ pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, Stor
         .collect())
 }
 
-/// Returns another hub whose status does not name this feature, if there is one.
+/// Returns the first other hub that lacks the capability of this name. [`capabilities::lacking`] returns all of them.
+#[doc(hidden)]
 pub fn lacking(replica: &Replica, feature: &str) -> Result<Option<String>, StoreError> {
-    for (name, key) in enrolled(replica)? {
-        let status = Document::new(Kind::HubStatus, FLEET_NAMESPACE, &name).expect("a hub's name is valid");
-        let knows = replica.get(&status)?.is_some_and(|status| status.resource["spec"][feature] == true);
-        if !knows && key != Some(replica.author()) {
-            return Ok(Some(name));
-        }
-    }
-    Ok(None)
+    let capability = Capability::from_name(feature);
+    let mut hubs = capabilities::other_hubs(replica)?.into_iter();
+    Ok(hubs.find(|hub| !capability.is_some_and(|it| hub.capabilities.contains(it))).map(|hub| hub.name))
 }

@@ -30,7 +30,7 @@ pub use programme::{PROMOTED_ALL, Programme};
 pub use record::{Phase, Rollout, Writer};
 pub use sites::{Progress, Site};
 
-/// Field in the status of a hub that knows rollouts.
+/// Flag in a `HubStatus` by which release 0.2.0 recognises the capability `rollouts`.
 pub const KNOWN: &str = "rollouts";
 /// Most moves of one rollout, with the finish. Each is an event at every edge.
 pub const MOVES_MAX: u32 = 32;

@@ -18,6 +18,12 @@ pub const CONTENT: &str = "content";
 /// Field with the state of the site's cluster. It is absent unless `driftless cluster` runs beside the node.
 pub const CLUSTER: &str = "cluster";
 
+/// Field of `desired` with the node's [`Announcement`](crate::hubs::capabilities::Announcement).
+///
+/// Older releases replace `desired` as a whole but keep unknown fields beside it, so only here does a downgrade
+/// remove the announcement.
+pub const RESOLVER: &str = "resolver";
+
 /// Condition that tells whether the application works. Each node that knows rollouts reports it.
 pub const HEALTHY: &str = "Healthy";
 /// Condition that tells whether a node found drift.
@@ -81,7 +87,8 @@ impl<'a> Report<'a> {
         self.said[CLUSTER]["isApplied"] == false
     }
 
-    /// Returns whether the node runs the first release, which reports no health.
+    /// Returns whether the node runs release 0.1.0, which reports no health.
+    #[doc(hidden)]
     pub fn is_of_first_release(&self) -> bool {
         self.condition(HEALTHY).is_none()
     }

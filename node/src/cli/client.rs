@@ -280,7 +280,7 @@ impl Client {
         ask: Ask<'_>,
         is_told: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<Answer, ClientError> {
-        let is_read = ask.method.is_safe();
+        let is_read = ask.method.is_safe() || ask.path == "/v1/resources";
         let (status, headers, bytes) = self.bytes(ask).await?;
         self.print_warnings(&headers, is_read, is_told);
         Answer::read(self.server(), status, headers, &bytes)
@@ -292,7 +292,8 @@ impl Client {
             warned.clear();
         }
         answer::warnings(headers, &mut |warning| {
-            if is_told(warning) && (!is_read || warned.insert(warning.to_owned())) {
+            let is_new = if is_read { warned.insert(warning.to_owned()) } else { !warned.contains(warning) };
+            if is_told(warning) && is_new {
                 super::output::note::note(&format!("Warning: {warning}"));
             }
         });

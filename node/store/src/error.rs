@@ -113,8 +113,8 @@ pub enum Error {
     /// The running node takes no writes of entries now.
     #[error("{0}")]
     NotYet(String),
-    /// A hub of the fleet does not know entries, and would end its sessions over them.
-    #[error("hub {0} does not know entries: upgrade it, or revoke it if it is gone")]
+    /// The named hubs, separated by commas, would end their sessions over entries.
+    #[error("the capability entries is missing at hub {0}: upgrade each, or revoke it if it is gone")]
     OldHub(String),
     /// The store is closed, because its disk failed or its node has stopped.
     #[error("the store is closed, because its disk failed or its node has stopped: open it again")]

@@ -36,7 +36,7 @@ const NAME: &str = "driftless-store";
 /// Maximum number of authenticated connections of a server. It refuses further ones.
 const CONNECTIONS_MAX: usize = 256;
 /// Time for a connection and its greeting.
-const GREETING: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses between two attempts to connect: the first and the longest.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 
@@ -101,10 +101,10 @@ async fn accept(endpoint: Endpoint, slots: Arc<Semaphore>, serving: Weak<Serving
     }
 }
 
-/// Supervises a connection until its client has authenticated, and closes it on eviction or after [`GREETING`].
+/// Supervises a connection until its client has authenticated, and closes it on eviction or after [`HANDSHAKE_TIMEOUT`].
 async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<Serving>) {
     let connection = tokio::select! {
-        connected = timeout(GREETING, incoming) => match connected {
+        connected = timeout(HANDSHAKE_TIMEOUT, incoming) => match connected {
             Ok(Ok(connection)) => connection,
             _ => return,
         },
@@ -121,7 +121,7 @@ async fn admit(incoming: Incoming, mut eviction: Eviction, serving: Weak<Serving
         // After a failed handshake, the connection has been closed already.
         _ = authenticated => return,
         _ = eviction => b"too many unauthenticated connections",
-        () = sleep(GREETING) => b"no greeting in time",
+        () = sleep(HANDSHAKE_TIMEOUT) => b"no greeting in time",
     };
     connection.close(VarInt::from_u32(0), reason);
 }
@@ -330,7 +330,7 @@ fn converse(
     let writer = Blocking { stream: writer, runtime: runtime.clone() };
     let silent = connection.clone();
     let waiting = runtime.spawn(async move {
-        sleep(GREETING).await;
+        sleep(HANDSHAKE_TIMEOUT).await;
         silent.close(VarInt::from_u32(0), b"no greeting in time");
     });
     let outcome = store.exchange_over(reader, writer, Until::Ended, &binding, || {

@@ -39,6 +39,7 @@ mod watermarks;
 
 use std::collections::BTreeSet;
 
+use driftless_core::capability::Capability;
 use driftless_core::event::version_vector::Vector;
 use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
@@ -127,6 +128,7 @@ pub struct Engine {
     conditions: Conditions,
     uplink: Uplink,
     sweep_at_ms: u64,
+    has_revocation_claim: bool,
 }
 
 /// Inputs.
@@ -148,6 +150,7 @@ impl Engine {
             conditions: Conditions::default(),
             uplink: Uplink::default(),
             sweep_at_ms: 0,
+            has_revocation_claim: false,
         }
     }
 
@@ -378,7 +381,11 @@ impl Engine {
         match frame {
             Frame::Hello(hello) if !session.is_live() => self.hello(id, &hello, replica, out),
             Frame::Hello(_) => Err(Violation::Turn("hello").into()),
-            Frame::Bye { reason, .. } => Err(Reason::Peer(format!("the peer said: {reason}")).into()),
+            Frame::Bye { code, reason } => {
+                self.note_peer_close(id, code, &reason);
+                self.has_revocation_claim |= code == Reason::Revoked.code();
+                Err(Reason::Peer(format!("the peer said: {reason}")).into())
+            }
             Frame::Unknown { .. } => Ok(()),
             _ if !session.is_live() => Err(Violation::Turn("frame before hello").into()),
             frame => self.live_frame(id, number, frame, replica, out),
@@ -408,7 +415,7 @@ impl Engine {
                 session.acknowledged(through, &incomplete, exchange.holdings.vectors(), node)?;
                 exchange.sender.wake(id);
                 // A source of an older release announces no progress, and may now hold what this node relayed to it.
-                if !session.knows_watermarks() {
+                if !session.supports(Capability::CompleteStates) {
                     self.watermarks.ask(session, node, replica);
                 }
             }

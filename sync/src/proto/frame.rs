@@ -15,6 +15,7 @@ pub(super) mod inquiry;
 pub(super) mod presence;
 pub mod watermark;
 
+use driftless_core::capability::Capabilities;
 use driftless_core::event::codec::{DecodeError, Reader, Writer};
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::{Boot, FleetId};
@@ -225,12 +226,12 @@ pub struct Hello {
     pub interest: Interest,
     /// What the sender holds.
     pub holdings: Holdings,
-    /// Whether the sender knows [entries](driftless_core::name::Kind::Entry). Others end a session in which one occurs.
+    /// The capability `entries`, in the form that release 0.2.0 sends and reads.
     pub knows_entries: bool,
-    /// Whether the sender serves blobs on a further stream. Others would never answer there.
+    /// The capability `blobs`, in the form that release 0.2.0 sends and reads.
     pub offers_blobs: bool,
-    /// Whether the sender knows [`Frame::Watermark`] and the flag `COMPLETE` of event frames.
-    pub knows_watermarks: bool,
+    /// The capabilities that the sender announces; none before 0.3.0. Readers use [`Hello::supported`].
+    pub capabilities: Capabilities,
 }
 
 /// What a node holds of a scope, in short. A peer that holds more knows what that is, if it once held the same.

@@ -135,7 +135,31 @@ pub enum Reason {
     Peer(String),
 }
 
+/// The text by which releases before 0.3.0 recognise [`Reason::Cut`]. It must never change.
+const LEGACY_CUT: &str = "cut by operator";
+/// The text by which releases before 0.3.0 recognise [`Reason::Revoked`]. It must never change.
+const LEGACY_REVOKED: &str =
+    "the node's key was revoked: a node joins anew with a token and an empty data directory";
+
 impl Reason {
+    /// Returns the text that travels beside the [code](Self::code).
+    ///
+    /// Older releases act on two of these texts instead of on the code, so those are fixed whatever `Display` prints.
+    pub fn wire_text(&self) -> String {
+        match self {
+            Self::Cut => LEGACY_CUT.to_owned(),
+            Self::Revoked => LEGACY_REVOKED.to_owned(),
+            other => other.to_string(),
+        }
+    }
+
+    /// Returns whether a text from a release before 0.3.0 reports a cut link.
+    ///
+    /// Those releases send no specific code when they refuse a connection, or relay why a session ended.
+    pub fn is_legacy_cut(text: &str) -> bool {
+        text.contains(LEGACY_CUT)
+    }
+
     /// The number that travels with the close of the connection.
     pub fn code(&self) -> u32 {
         match self {

@@ -15,6 +15,7 @@ pub(super) mod site_lag;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use driftless_core::capability::{Capabilities, Capability};
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::Boot;
 use driftless_core::name::{Scope, ScopeKind};
@@ -60,9 +61,7 @@ pub(crate) enum Phase {
         interest: Interest,
         /// The peer's boot.
         boot: Boot,
-        knows_entries: bool,
-        offers_blobs: bool,
-        knows_watermarks: bool,
+        capabilities: Capabilities,
     },
 }
 
@@ -106,6 +105,8 @@ pub(crate) struct Session {
     inquiries: Inquiries,
     /// Between nodes of a site: whether the peer says that it has a session with a hub.
     pub(crate) has_uplink: bool,
+    /// Whether the peer closed the session because an operator cut the link there.
+    pub(crate) is_cut_by_peer: bool,
 }
 
 /// Who the peer is, and what it wants.
@@ -136,6 +137,7 @@ impl Session {
             reports: Reports::default(),
             inquiries: Inquiries::default(),
             has_uplink: false,
+            is_cut_by_peer: false,
         }
     }
 
@@ -172,16 +174,12 @@ impl Session {
 
     /// Tells whether the peer's release knows scopes of this type. The peer hears nothing of others.
     pub(crate) fn knows(&self, scope: &Scope) -> bool {
-        !matches!(scope.kind(), ScopeKind::Entries { .. })
-            || matches!(self.phase, Phase::Live { knows_entries: true, .. })
+        !matches!(scope.kind(), ScopeKind::Entries { .. }) || self.supports(Capability::Entries)
     }
 
-    pub(crate) fn offers_blobs(&self) -> bool {
-        matches!(self.phase, Phase::Live { offers_blobs: true, .. })
-    }
-
-    pub(crate) fn knows_watermarks(&self) -> bool {
-        matches!(self.phase, Phase::Live { knows_watermarks: true, .. })
+    /// Returns whether the peer has a capability; false until its handshake has arrived.
+    pub(crate) fn supports(&self, capability: Capability) -> bool {
+        matches!(self.phase, Phase::Live { capabilities, .. } if capabilities.contains(capability))
     }
 
     /// Tells whether both nodes want a scope and the peer may hold it.
@@ -202,8 +200,7 @@ impl Session {
             return Err(Reason::Interest { scope, peer: kind.to_string() }.into());
         }
         let interest = hello.interest.clone();
-        let Hello { boot, knows_entries, offers_blobs, knows_watermarks, .. } = *hello;
-        let live = Phase::Live { interest, boot, knows_entries, offers_blobs, knows_watermarks };
+        let live = Phase::Live { interest, boot: hello.boot, capabilities: hello.supported() };
         match std::mem::replace(&mut self.phase, live) {
             Phase::Greeting { listed, .. } => Ok(listed),
             Phase::Live { .. } => Err(Violation::Turn("hello").into()),

@@ -40,8 +40,8 @@ impl fmt::Display for Failure {
         let Self { scenario, seed, broken } = self;
         write!(
             f,
-            "{scenario}, seed {seed}, at {} ms: {}: {}\nreplay: DRIFTLESS_SEED={seed} cargo test -p driftless-tests \
-             --test suite simulation::{scenario}",
+            "{scenario}, seed {seed}, at {} ms: {}: {}\nreplay: DRIFTLESS_SEED={seed} cargo test --profile sim \
+             -p driftless-sync --test simulation {scenario}",
             broken.at_ms, broken.property, broken.detail
         )
     }

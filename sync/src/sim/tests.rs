@@ -37,6 +37,7 @@ fn checker_fails_if_sites_apply_every_stored_event() {
 /// A hub fetches the events of a broken link from another peer. They arrive twice if the link had delivered
 /// them. Faults of single frames are left out, because they would make the figure depend on the number of control frames.
 #[test]
+#[ignore = "second tier: large"]
 fn hubs_receive_each_event_close_to_once() {
     const SEEDS: u64 = 4;
     for hubs in [4, 10] {
@@ -67,6 +68,7 @@ fn wrong_presence_is_noticed() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_seed_is_a_run() {
     let scenario = Scenario::storm();
     let first = passes(&scenario, 3);
@@ -87,12 +89,14 @@ fn a_storm_contains_every_fault() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_site_of_several_nodes_survives_a_storm_with_checkpoints() {
     let report = passes(&Scenario::several_nodes(), 1);
     assert!(report.totals.checkpoints > 10, "{report:?}");
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn frequent_reports_of_sites_stay_short_at_every_node() {
     const POLICY: CheckpointPolicy = CheckpointPolicy { events_max: 8, bytes_max: 16 << 10 };
     let mut scenario = Scenario::calm(2, 3);
@@ -124,7 +128,7 @@ fn frequent_reports_of_sites_stay_short_at_every_node() {
 fn nodes_of_a_site_come_to_rest_with_one_uplink() {
     let mut scenario = Scenario::several_nodes();
     scenario.faults.copies = 0;
-    for seed in 0..3 {
+    for seed in 0..u64::from(testing::cases(3)) {
         let report = passes(&scenario, seed);
         let moved = report.totals.closes.get("the uplink has moved");
         assert!(moved.is_some_and(|moved| *moved > 0), "{report:?}");
@@ -143,6 +147,7 @@ fn nodes_of_a_site_come_to_rest_with_one_uplink() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn disks_that_fail_lose_nothing_that_was_acknowledged() {
     let report = passes(&Scenario::failing_disks(), 1);
     let faults = &report.totals.faults;
@@ -153,6 +158,7 @@ fn disks_that_fail_lose_nothing_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_hundred_sites_converge() {
     let report = passes(&Scenario::large(100), 1);
     assert_eq!(report.nodes, 102);
@@ -176,6 +182,7 @@ fn sites_that_return_after_an_outage_get_what_they_missed() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn regions_that_are_cut_off_and_hubs_that_fail_lose_nothing() {
     let mut scenario = Scenario::calm(4, 8);
     (scenario.regions, scenario.busy_ms) = (2, 120_000);
@@ -198,7 +205,7 @@ fn regions_that_are_cut_off_and_hubs_that_fail_lose_nothing() {
 
 #[test]
 fn disks_that_lose_old_parts_of_their_logs_are_repaired_while_work_goes_on() {
-    for seed in 0..6 {
+    for seed in 0..u64::from(testing::cases(6)) {
         let mut world = World::new(&Scenario::calm(3, 4), &Churn::default(), seed);
         world.run_until(World::begin_ms() + 12_000).unwrap();
         let mut lost = 0;

@@ -9,6 +9,9 @@ const TENANTS: [&str; 2] = ["bakery", "garage"];
 
 #[test]
 fn namespaces_can_use_one_name_and_revoke_it_separately() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let fleet = Fleet::new();
     let admins = TENANTS.map(|tenant| {
         let role = format!("admin@{tenant}");

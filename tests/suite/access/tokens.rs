@@ -13,6 +13,9 @@ const OF_ACME: &str = r#"{
 
 #[test]
 fn a_token_works_at_every_node_within_its_roles_until_its_revocation() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     let token = access(&fleet, "hub-eu", &["--user", "ci", "--role", "viewer", "--role", "operator@acme"]);
@@ -110,6 +113,9 @@ fn a_watch_ends_when_what_it_was_opened_with_is_revoked() {
 
 #[test]
 fn credentials_of_a_revoked_hub_open_nothing_and_its_sites_go_on() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     let token = access(&fleet, "hub-us", &["--user", "ci", "--role", "admin"]);
@@ -210,6 +216,9 @@ fn the_authority_signs_for_people_for_whom_its_own_hub_vouches_and_for_no_others
 /// A user name proves nothing, and a key does.
 #[test]
 fn an_admin_who_is_called_admin_gets_no_secret_keys() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let fleet = Fleet::new();
     let namesake = access(&fleet, "hub-eu", &["--user", "admin", "--role", "admin"]);
     let (status, answer) = fleet.curl_with(&namesake, "hub-eu", "GET", "/v1/snapshot?keys=true", "");

@@ -8,6 +8,7 @@ use crate::rig::pass;
 const TILL: &str = "apps/Deployment/pos/till";
 
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
     let Some(cluster) = Kubernetes::cluster() else { return };
     let fleet = one_store();
@@ -75,6 +76,7 @@ fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
 }
 
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn other_managers_keep_their_fields_by_the_mode_and_scaling_stays() {
     let Some(cluster) = Kubernetes::cluster() else { return };
     let fleet = one_store();
@@ -140,6 +142,7 @@ fn other_managers_keep_their_fields_by_the_mode_and_scaling_stays() {
 }
 
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn definitions_adoption_immutable_fields_and_pruning() {
     let Some(cluster) = Kubernetes::cluster() else { return };
     let fleet = one_store();
@@ -187,6 +190,7 @@ fn definitions_adoption_immutable_fields_and_pruning() {
 }
 
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn a_chart_runs_its_hooks_and_waits_for_the_app_that_it_needs() {
     if let Err(error) = Command::new("helm").arg("version").output() {
         return skipped("helm", &error.to_string());
@@ -241,6 +245,7 @@ fn a_chart_runs_its_hooks_and_waits_for_the_app_that_it_needs() {
 
 /// `DRIFTLESS_IDLE_SECONDS` sets how long the test watches the idle process.
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn of_500_objects_one_change_costs_two_writes_and_an_idle_site_only_renews_its_lease() {
     let Some(cluster) = Kubernetes::cluster() else { return };
     let mut fleet = one_store();

@@ -11,6 +11,7 @@ use super::*;
 use crate::rig::DEADLINE;
 
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn a_cluster_that_is_away_holds_back_no_file_and_a_cut_off_site_gets_a_lost_one_back() {
     let Some(mut cluster) = Kubernetes::cluster() else { return };
     let mut fleet = one_store();
@@ -65,6 +66,7 @@ fn a_cluster_that_is_away_holds_back_no_file_and_a_cut_off_site_gets_a_lost_one_
 }
 
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn one_node_applies_at_a_time_and_a_spare_that_knows_less_removes_nothing() {
     const SPARE: &str = "store-17.spare";
     let Some(cluster) = Kubernetes::cluster() else { return };
@@ -98,6 +100,7 @@ fn one_node_applies_at_a_time_and_a_spare_that_knows_less_removes_nothing() {
 
 /// Each process ends with its first write beyond the Lease, before it has the answer.
 #[test]
+#[ignore = "second tier: needs Kubernetes"]
 fn with_a_crash_at_every_write_each_goal_is_reached() {
     let Some(cluster) = Kubernetes::cluster() else { return };
     let annotations = json!({"helm.sh/hook": "pre-install,post-upgrade,pre-delete", "helm.sh/hook-delete-policy": "hook-succeeded"});

@@ -6,12 +6,12 @@ use driftless::identity::read_kubeconfig;
 use super::*;
 use crate::rig::time_until;
 
-/// The first sites have real clusters, and the others a modelled applier. Without Kubernetes, all have the model.
+/// `DRIFTLESS_CLUSTERS` gives the first sites real clusters. The others have a modelled applier.
 #[test]
 fn a_change_reaches_ready_pods_a_broken_app_is_named_and_a_bad_release_is_taken_back() {
     let number = |name: &str, usual: usize| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
     let clusters: Vec<Kubernetes> =
-        (0..number("DRIFTLESS_CLUSTERS", 1)).map_while(|_| Kubernetes::cluster()).collect();
+        (0..number("DRIFTLESS_CLUSTERS", 0)).map_while(|_| Kubernetes::cluster()).collect();
     let sites: Vec<String> =
         (0..number("DRIFTLESS_EDGES", 4)).map(|number| format!("store-{number:02}")).collect();
     let mut fleet = Fleet::new();

@@ -67,6 +67,7 @@ fn a_site_gets_the_platforms_of_its_machines_and_a_tag_keeps_its_image() {
 }
 
 #[test]
+#[ignore = "second tier: needs skopeo"]
 fn archives_of_both_kinds_give_their_images() {
     if !has(&["skopeo"]) {
         return;
@@ -96,6 +97,7 @@ fn archives_of_both_kinds_give_their_images() {
 }
 
 #[test]
+#[ignore = "second tier: needs docker-registry"]
 fn a_registry_with_a_login_gives_images_signatures_and_charts() {
     if !has(&["docker-registry", "skopeo", "helm"]) {
         return;

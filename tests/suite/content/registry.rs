@@ -15,6 +15,7 @@ use super::*;
 const SITE: &str = "store-01";
 
 #[test]
+#[ignore = "second tier: needs conformance"]
 fn a_hub_passes_the_tests_of_the_specification() {
     if !has_conformance() {
         return;
@@ -25,6 +26,7 @@ fn a_hub_passes_the_tests_of_the_specification() {
 }
 
 #[test]
+#[ignore = "second tier: needs conformance"]
 fn an_edge_without_a_hub_passes_the_tests_of_the_specification_for_pulls() {
     if !has_conformance() {
         return;
@@ -50,6 +52,9 @@ fn an_edge_without_a_hub_passes_the_tests_of_the_specification_for_pulls() {
 
 #[test]
 fn an_edge_answers_only_what_releases_name_and_only_to_its_namespace() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let (fleet, image, viewer) = site_with_image("docker.io/library/till:1");
     let status = |path: &str| ask(&fleet, SITE, &viewer, "GET", path, "").0;
     for name in ["library/till", "default/library/till", "default/docker.io/library/till"] {
@@ -75,6 +80,9 @@ fn an_edge_answers_only_what_releases_name_and_only_to_its_namespace() {
 
 #[test]
 fn roles_hold_within_their_namespace() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let fleet = Fleet::new();
     let [operator, viewer, stranger] =
         ["operator@default", "viewer@default", "operator@other"].map(|role| token(&fleet, role));
@@ -99,6 +107,9 @@ fn roles_hold_within_their_namespace() {
 
 #[test]
 fn hubs_copy_pushes_and_deletions_and_keep_them_through_kills() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     const OTHER: &str = "hub-us";
     let mut fleet = Fleet::of_two_regions();
     let token = token(&fleet, "operator@default");
@@ -134,6 +145,9 @@ fn hubs_copy_pushes_and_deletions_and_keep_them_through_kills() {
 
 #[test]
 fn the_certificate_of_an_edge_follows_the_addresses_of_its_site() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let (mut fleet, _, token) = site_with_image("shop.example/till:1");
     let annotate = |fleet: &Fleet, addresses: &str| {
         run(fleet, HUB, &format!("annotate site/{SITE} driftless.dev/addresses={addresses} --overwrite"))

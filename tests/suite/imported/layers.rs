@@ -65,6 +65,7 @@ fn every_key_of_every_node_of_a_real_repository_is_what_puppet_gives() {
 }
 
 #[test]
+#[ignore = "second tier: needs puppet"]
 fn scalars_keys_and_texts_are_what_puppet_gives() {
     let scalars = "no|oFf|YES|y|n|nULL|~|0.15|1.10|1.|.5|-.5|1e3|1.0e+3|1.0e3|0644|0o17|08|0|00|-0|+12|0x1F|-0b101|1_000|1,000|1,5|\
                    1__0|1_|1,000.5|12:30|1:02:03|-1:30|12:60|1:30.5|10.0.0.1|1.2.3|.|+|2026-13-01|80:80|8080:80|'0644'|!!str 12|=";
@@ -143,6 +144,7 @@ fn a_file_or_a_key_beyond_the_size_of_a_resource_arrives_whole() {
 }
 
 #[test]
+#[ignore = "second tier: needs puppet"]
 fn every_group_variable_of_kubespray_is_what_ansible_gives() {
     let Some(data) = shared_data() else { return };
     let sample = unpacked(&data, "profiles/kubespray-inventory-sample.tar.zst");

@@ -32,6 +32,7 @@ const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(12);
 
 #[test]
+#[ignore = "second tier: needs Kubernetes clients"]
 fn informers_hold_what_a_list_shows() {
     let mut fleet = Fleet::of_two_regions();
     let mut programs = programs(&fleet);

@@ -6,6 +6,9 @@ use crate::rig::{Fleet, MACHINE, Outcome, PROFILE, copy_dir, driftless, until};
 
 #[test]
 fn an_edge_gets_a_new_key_and_nothing_that_it_wrote_is_lost() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-us", "store-01");
     fleet.apply("store-01", MACHINE).ok();
@@ -44,6 +47,9 @@ fn an_edge_gets_a_new_key_and_nothing_that_it_wrote_is_lost() {
 
 #[test]
 fn a_hub_gets_a_new_key_and_credentials_of_the_old_one_stay_good_unless_it_was_stolen() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();

@@ -1,5 +1,6 @@
 //! A site that returns applies no prefix of its backlog.
 
+use driftless_core::store::{Batch, DiskOptions, DiskStore, Store};
 use driftless_sync::sim::random::Random;
 use serde_json::{Value, json};
 
@@ -32,6 +33,34 @@ fn interrupted_catch_up_keeps_the_last_complete_state_under_local_overrides() {
     until("the site runs the hub's state", || config(&fleet)["values"]["v"] == "new");
     until("the site reports that it has caught up", || reason(&fleet, "hub-eu", "CatchingUp").is_null());
     assert_eq!(seen(&fleet), ["old", "new"]);
+}
+
+#[test]
+fn upgrade_keeps_what_an_older_release_applied_during_a_catch_up() {
+    const ACTIVE: &[u8] = b"lactive";
+    let mut fleet = store_that_runs("old");
+    fleet.cut("store-01");
+    set(&fleet, "new");
+    let path = fleet.path("cut.bundle").display().to_string();
+    fleet.cli("hub-eu", &["bundle", "export", "--site", "store-01", "--full", "-o", &path]).ok();
+    let bytes = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &bytes[..bytes.len() - 20]).unwrap();
+    fleet.cli("store-01", &["bundle", "import", &path]).refused(1, &["cut off"]);
+    until("the site reports its catch-up", || reason(&fleet, "store-01", "Applied") == "CatchingUp");
+    ["hub-eu", "store-01"].into_iter().for_each(|node| fleet.node(node).stop());
+
+    // An older release applies every stored event, and replaces only the record of the active configuration.
+    let mut store = DiskStore::open(&fleet.path("store-01/store"), DiskOptions::default()).unwrap();
+    let mut active: Value = serde_json::from_slice(&store.get(ACTIVE).unwrap().unwrap()).unwrap();
+    (active["values"]["v"], active["configHash"]) = (json!("new"), json!("0".repeat(64)));
+    let mut batch = Batch::default();
+    batch.put(ACTIVE.to_vec(), active.to_string().into_bytes());
+    store.apply(batch).and_then(|()| store.flush()).unwrap();
+    drop(store);
+
+    fleet.node("store-01").restart();
+    until("the site has caught up without a hub", || reason(&fleet, "store-01", "CatchingUp").is_null());
+    until("the site runs the stored events", || config(&fleet)["values"]["v"] == "new");
 }
 
 #[test]
@@ -117,6 +146,10 @@ fn unconfirmed_changes_of_a_lost_hub_stall_no_other_rollout_and_their_hold_count
     let dry_run =
         fleet.cli("hub-eu", &["patch", "profile/base", "-p", "{spec: {priority: 3}}", "--dry-run"]).ok();
     assert!(dry_run.stderr.contains("transfer that did not finish"), "{}", dry_run.stderr);
+    let why = fleet.cli("hub-eu", &["why", "site/store-01", "v"]).ok();
+    assert!(why.stderr.contains("does not run them yet"), "{}", why.stderr);
+    let unchanged = fleet.apply("hub-eu", &base("harmful")).ok();
+    assert!(unchanged.stdout.contains("unchanged") && unchanged.stderr.contains("sites do not run yet"));
     let rollout = ["apply", "-f", "-", "--rollout", "--waves", "100%", "--soak", "1s"];
     fleet.cli_with("hub-eu", &rollout, &other(2)).ok();
     fleet.cli("hub-eu", &["rollout", "status", "profile/other", "--timeout", "60s"]).ok();
@@ -154,8 +187,15 @@ fn set(fleet: &Fleet, value: &str) {
 }
 
 fn set_at(fleet: &Fleet, hub: &str, value: &str) {
-    let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"v": value}});
-    fleet.apply(hub, &resource("Profile", "base", spec)).ok();
+    fleet.apply(hub, &base(value)).ok();
+}
+
+fn base(value: &str) -> String {
+    resource(
+        "Profile",
+        "base",
+        json!({"priority": 1, "selector": {"matchAll": true}, "values": {"v": value}}),
+    )
 }
 
 fn resource(kind: &str, name: &str, spec: Value) -> String {

@@ -12,6 +12,7 @@ use crate::rig::{Cable, Fleet, LOCAL_OVERRIDE, MACHINE, PROFILE, Place, until};
 const NODES: [&str; 2] = ["hub-eu", "store-01"];
 
 #[test]
+#[ignore = "second tier: needs root"]
 fn both_sides_of_an_unplugged_cable_go_on_and_are_the_same_when_it_is_back() {
     let cable = match Cable::lay() {
         Ok(cable) => cable,

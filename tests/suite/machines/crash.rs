@@ -85,8 +85,9 @@ fn a_node_killed_while_it_starts_for_the_first_time_starts_again() {
 }
 
 /// Returns the number of kills in this run.
-fn kills(unless_told: u64) -> u64 {
-    std::env::var("DRIFTLESS_KILLS").map_or(unless_told, |kills| kills.parse().unwrap())
+fn kills(second_tier: u64) -> u64 {
+    let default = driftless_core::testing::cases(second_tier.try_into().unwrap());
+    std::env::var("DRIFTLESS_KILLS").map_or(default.into(), |kills| kills.parse().unwrap())
 }
 
 /// Starts writers and kills the hub after a delay. It returns the last acknowledged value of each writer.
@@ -146,6 +147,7 @@ fn values(fleet: &Fleet) -> BTreeMap<String, u64> {
 }
 
 #[test]
+#[ignore = "second tier: needs strace"]
 fn the_disk_is_synced_before_a_write_is_acknowledged() {
     if Command::new("strace").arg("--version").stdout(Stdio::null()).status().is_err() {
         return skipped("strace", "it is not there");

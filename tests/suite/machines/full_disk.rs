@@ -52,6 +52,7 @@ impl Drop for Disk {
 }
 
 #[test]
+#[ignore = "second tier: needs root"]
 fn a_full_disk_makes_an_edge_read_only_until_there_is_room() {
     ["sled", "redb"].into_iter().for_each(fill_the_disk_of_an_edge);
 }
@@ -105,6 +106,7 @@ fn fill_the_disk_of_an_edge(engine: &str) {
 }
 
 #[test]
+#[ignore = "second tier: needs root"]
 fn the_hub_that_founded_a_fleet_starts_on_a_full_disk() {
     let fleet = Fleet::new();
     let dir = fleet.path("founder");

@@ -5,6 +5,7 @@ use std::fs::{File, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -142,7 +143,9 @@ fn interrupt_rekey(data_dir: &Path, token: &Path) {
     let mut rekey = rekey.stderr(Stdio::null()).spawn().unwrap();
     until("there is a new key", || data_dir.join("rekey/identity/node.key").exists());
     Outcome::of_command(Command::new("kill").args(["-INT", &rekey.id().to_string()]), "").ok();
-    assert_eq!(rekey.wait().unwrap().code(), Some(130));
+    // Only root's command handles the signal. A shell reports 130 in both cases.
+    let status = rekey.wait().unwrap();
+    assert_eq!(status.code().or(status.signal().map(|signal| 128 + signal)), Some(130));
 }
 
 fn serves_as_service(fleet: &Fleet, data_dir: &Path) {

@@ -36,11 +36,13 @@ const CUTS_PER_WORKLOAD: u64 = 100;
 const TIMEOUT_SECONDS: &str = "300";
 
 #[test]
+#[ignore = "second tier: needs root"]
 fn sled_keeps_acknowledged_writes() {
     cut_power_in_own_namespace(StoreEngine::Sled);
 }
 
 #[test]
+#[ignore = "second tier: needs root"]
 fn redb_keeps_acknowledged_writes() {
     cut_power_in_own_namespace(StoreEngine::Redb);
 }

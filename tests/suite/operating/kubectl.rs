@@ -26,6 +26,7 @@ const SITE: &str = r#"{
 }"#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: needs kubectl"]
 async fn resources_are_applied_selected_changed_and_deleted() {
     for kubectl in binaries().await {
         let hub = Hub::start(&kubectl).await;
@@ -94,6 +95,7 @@ async fn resources_are_applied_selected_changed_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: needs kubectl"]
 async fn refusals_reach_the_person_at_the_keyboard() {
     for kubectl in binaries().await {
         let hub = Hub::start(&kubectl).await;
@@ -130,6 +132,7 @@ async fn refusals_reach_the_person_at_the_keyboard() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "second tier: needs kubectl"]
 async fn watches_and_waits_see_what_happens() {
     for kubectl in binaries().await {
         let hub = Hub::start(&kubectl).await;

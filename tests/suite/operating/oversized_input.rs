@@ -48,6 +48,7 @@ fn bombs_and_damaged_archives_are_refused_in_little_memory_and_make_no_release()
 }
 
 #[test]
+#[ignore = "second tier: needs helm"]
 fn a_chart_that_renders_without_bounds_is_stopped() {
     if let Err(error) = Command::new("helm").arg("version").output() {
         return skipped("helm", &error.to_string());

@@ -8,6 +8,7 @@ use super::{has, root};
 use crate::rig::{Fleet, Outcome, driftless, until, without_settings};
 
 #[test]
+#[ignore = "second tier: needs helm"]
 fn the_pods_of_the_chart_join_a_fleet() {
     if !has(&["helm"]) {
         return;
@@ -37,6 +38,7 @@ fn the_pods_of_the_chart_join_a_fleet() {
 }
 
 #[test]
+#[ignore = "second tier: needs helm"]
 fn the_chart_refuses_values_that_cannot_work() {
     if !has(&["helm"]) {
         return;

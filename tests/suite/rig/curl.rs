@@ -6,6 +6,15 @@ use driftless_core::testing::skipped;
 
 use super::{Fleet, Outcome};
 
+/// Returns whether curl is installed, and otherwise reports that the test is skipped.
+pub(crate) fn has_curl() -> bool {
+    Command::new("curl")
+        .arg("--version")
+        .output()
+        .inspect_err(|error| skipped("curl", &error.to_string()))
+        .is_ok()
+}
+
 impl Fleet {
     /// Sends a request with curl, as the node's operator. It returns status and body, or `None` without curl.
     pub(crate) fn curl(&self, node: &str, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
@@ -39,10 +48,7 @@ impl Fleet {
         path: &str,
         body: &str,
     ) -> Option<(u16, String)> {
-        if let Err(error) = Command::new("curl").arg("--version").output() {
-            skipped("curl", &error.to_string());
-            return None;
-        }
+        has_curl().then_some(())?;
         let mut command = Command::new("curl");
         command.args(["-sS", "-X", method, "-w", "\n%{http_code}"]);
         command.args(["-H", "Content-Type: application/json", "-H", "Expect:"]);

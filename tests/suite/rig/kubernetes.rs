@@ -1,4 +1,4 @@
-//! A real Kubernetes on loopback, without containers. `tests/judged/build` builds its programs.
+//! A real Kubernetes on loopback, without containers. `.ci/tools` installs its programs.
 //!
 //! etcd, API server, controllers and scheduler are the real ones. kwok plays the kubelets, by
 //! `tests/judged/kubelets.yaml`.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use driftless_core::testing::skipped;
@@ -37,17 +37,17 @@ impl Kubernetes {
 
     /// Starts a cluster with one node, or says that the test is skipped.
     pub(crate) fn cluster() -> Option<Self> {
-        if let Err(error) = Command::new("kubectl").args(["version", "--client"]).output() {
-            skipped("kubectl", &error.to_string());
-            return None;
-        }
         Self::new(true)
     }
 
     fn new(is_whole: bool) -> Option<Self> {
-        let (need, name) = if is_whole { ("kwok", "kwok") } else { ("judge", "control-plane") };
-        if !program(name).exists() {
-            skipped(need, "no Kubernetes was built; tests/judged/build builds one");
+        let programs =
+            ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "kwok"];
+        let needed = if is_whole { &programs[..] } else { &programs[..2] };
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let is_missing = |name: &&&str| !std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+        if let Some(missing) = needed.iter().find(is_missing) {
+            skipped(missing, "it is not on the PATH; .ci/tools installs it");
             return None;
         }
         let mut authority = CertificateParams::default();
@@ -185,8 +185,8 @@ impl Kubernetes {
 
     fn run(&mut self, name: &'static str, flags: &str) {
         let log = File::create(self.path(&format!("{name}.log"))).unwrap();
-        let mut command = Command::new(program(if name == "kwok" { name } else { "control-plane" }));
-        command.args((name != "kwok").then_some(name)).args(flags.split(' ').map(|flag| format!("--{flag}")));
+        let mut command = Command::new(name);
+        command.args(flags.split(' ').map(|flag| format!("--{flag}")));
         self.running.insert(name, command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
     }
 
@@ -224,13 +224,4 @@ impl Drop for Kubernetes {
         }
         self.kill();
     }
-}
-
-/// Returns the path of a program. `DRIFTLESS_JUDGE` names another `control-plane`, with `kwok` beside it.
-fn program(name: &str) -> PathBuf {
-    let home = || Path::new(&std::env::var_os("HOME").unwrap_or_default()).join(".cache");
-    let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(home, PathBuf::from);
-    let plane = std::env::var_os("DRIFTLESS_JUDGE")
-        .map_or(cache.join("driftless-judge/control-plane"), PathBuf::from);
-    if name == "kwok" { plane.with_file_name(name) } else { plane }
 }

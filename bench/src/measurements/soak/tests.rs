@@ -18,6 +18,7 @@ fn complaints_but_of_this_process(shape: &Shape, soaked: &Soaked) -> Vec<String>
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn events_held_do_not_grow_with_days_and_without_checkpoints_they_would_and_it_is_said() {
     let (shape, kept_short) = soaked(CheckpointPolicy::default());
     let days = &kept_short.days;

@@ -13,7 +13,7 @@ use crate::event::codec::{self, Reader};
 use crate::event::tests::put;
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(256)))]
 
     #[test]
     fn every_order_gives_the_same_state(actions in history(), keys in prop::collection::vec(any::<u32>(), 60)) {

@@ -57,7 +57,7 @@ fn keys_may_hold_any_character() {
 
 #[test]
 fn limits_are_named() {
-    let deep = |levels: usize| (0..levels).fold(json!(1), |inner, _| json!({ "k": inner }));
+    let deep = |levels: usize| (0..levels).fold(json!(1), |inner, _| Value::from_iter([("k", inner)]));
     let list = |levels: usize| (0..levels).fold(json!(1), |inner, _| json!([inner]));
     let many: Map<String, Value> = (0..20_000).map(|n| (n.to_string(), json!(0))).collect();
     let large: Map<String, Value> = (0..10).map(|n| (n.to_string(), json!("x".repeat(30_000)))).collect();
@@ -66,7 +66,9 @@ fn limits_are_named() {
     assert_eq!(error(json!({ "metadata": 1 })), FlattenError::NotAMap("/metadata".into()));
     assert!(flatten(&json!({ "spec": deep(31) })).is_ok());
     assert!(matches!(error(json!({ "spec": deep(32) })), FlattenError::TooDeep(_)));
-    assert!(matches!(error(json!({ "spec": deep(5_000) })), FlattenError::TooDeep(_)));
+    // Without optimisation, dropping so deep a value would overflow the stack.
+    let very_deep = std::mem::ManuallyDrop::new(Value::from_iter([("spec", deep(5_000))]));
+    assert!(matches!(flatten(&very_deep), Err(FlattenError::TooDeep(_))));
     assert!(flatten(&json!({ "spec": list(32) })).is_ok());
     assert!(matches!(error(json!({ "spec": list(33) })), FlattenError::TooDeep(_)));
     assert!(matches!(error(json!({ "spec": { "k".repeat(600): 1 } })), FlattenError::PathTooLong(_)));

@@ -114,6 +114,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "second tier: large"]
     fn nearly_right_bytes_never_panic(edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)) {
         let mut pack = pack(&log()[..12]);
         for (at, byte) in edits {

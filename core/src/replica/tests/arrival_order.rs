@@ -161,7 +161,7 @@ fn effects(node: &Replica<MemoryStore>, document: &Document) -> BTreeMap<String,
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(64)))]
 
     #[test]
     fn any_order_of_arrival_gives_the_same_effects_documents_and_digests(

@@ -19,6 +19,7 @@ use crate::store::MemoryStore;
 use crate::testing::{carry, open, put};
 
 #[test]
+#[ignore = "second tier: large"]
 fn every_pair_of_edits_has_its_outcome_in_every_order_of_delivery() {
     let cases = cases::all();
     let names: BTreeSet<&str> = cases.iter().map(|case| case.name).collect();

@@ -309,7 +309,7 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(64)))]
 
     /// Three copies of one run write, two honest hubs write on what they have seen, and all exchange in any order.
     #[test]

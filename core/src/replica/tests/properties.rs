@@ -172,7 +172,7 @@ fn check_writes_are_whole(nodes: &[Replica<MemoryStore>; 3]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(96)))]
 
     #[test]
     fn whatever_happened_nodes_that_exchanged_everything_are_the_same(

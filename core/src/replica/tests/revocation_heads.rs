@@ -164,6 +164,7 @@ fn a_replica_that_met_the_forged_history_first_gets_the_named_one() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_branch_that_is_longer_than_memory_keeps_comes_in_several_answers() {
     let (_, _, mut forger) = written(1);
     let mut b = copy(&forger);
@@ -305,7 +306,7 @@ fn take(nodes: &mut [Node], act: &Act, number: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(64)))]
 
     /// Three copies of one run write, the authority revokes their key with what it has met, and all exchange.
     #[test]

@@ -39,13 +39,13 @@ proptest! {
 }
 
 /// Returns the number of test cases.
-fn cases(quick: u64) -> u32 {
-    let seeds = crate::testing::random::seeds(quick);
+fn cases(second_tier: u64) -> u32 {
+    let seeds = crate::testing::random::seeds(second_tier);
     (seeds.end - seeds.start) as u32
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(48)))]
 
     /// Two hubs and the edge write independently. They receive each other's writes in any order, in part and
     /// repeatedly.
@@ -86,6 +86,7 @@ proptest! {
 
 /// Agreement only on failures would prove little.
 #[test]
+#[ignore = "second tier: large"]
 fn the_generated_fleets_show_everything_that_is_compared() {
     let mut runner = TestRunner::deterministic();
     let mut seen: BTreeMap<&str, usize> = BTreeMap::new();

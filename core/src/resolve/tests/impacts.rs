@@ -105,7 +105,7 @@ fn apps_are_named_as_such() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(512)))]
 
     #[test]
     fn inputs_that_do_not_concern_a_site_can_be_left_out(fleet in agreement::fleet()) {

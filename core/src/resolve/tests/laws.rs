@@ -73,7 +73,7 @@ fn is_enforced_and_stays(fleet: &Fleet, path: &str) -> Result<bool, TestCaseErro
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(CASES))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(CASES)))]
 
     #[test]
     fn whatever_stands_in_an_explanation_is_what_resolution_says(

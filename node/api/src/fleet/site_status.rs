@@ -4,7 +4,7 @@
 //! that answers computes the desired configuration, matched profiles, presence and conditions. None of it is
 //! stored with the `Site`. Unknown facts are `Unknown`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use driftless_core::name::{Document, Kind};
@@ -12,6 +12,7 @@ use driftless_core::replica::View;
 use driftless_core::resolve::Likeness;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::capabilities::NodeVersion;
 use driftless_fleet::inputs::{NamespaceInputs, ReadModel, Relevant, SiteFacts};
 use driftless_fleet::site_reports::{CATCHING_UP, CLUSTER};
 use serde_json::{Map, Value, json};
@@ -217,6 +218,10 @@ pub(super) fn status(api: &Api, resolved: &Resolved, shown: &ShownPresence) -> V
         Some(Value::Object(fields)) => fields.clone(),
         _ => Map::new(),
     };
+    if let Some(report) = &resolved.facts.report {
+        let versions = NodeVersion::of_site("", &report["status"]).map(|node| node.version);
+        status.insert("versions".to_owned(), json!(versions.collect::<BTreeSet<_>>()));
+    }
     status.insert("presence".to_owned(), shown.to_json(api));
     status.insert("profiles".to_owned(), json!(resolved.outcome.profiles));
     status.insert("overrides".to_owned(), json!(resolved.outcome.overrides));

@@ -211,6 +211,17 @@ pub(crate) struct WriteQuery {
     permit_sites: Option<String>,
     /// A parameter of Driftless: 16 hex digits that all writes of one command share.
     batch: Option<String>,
+    /// A parameter of Driftless: a warning that the client does not want.
+    pub(crate) ignore_warning: Option<WarningCode>,
+}
+
+/// A warning that a client can turn off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub(crate) enum WarningCode {
+    NothingMatched,
+    /// A code of a later release.
+    #[serde(other)]
+    Unknown,
 }
 
 impl WriteQuery {

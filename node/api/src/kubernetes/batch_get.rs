@@ -10,6 +10,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Response};
 use driftless_core::name::{Document, Kind};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,10 +20,13 @@ use super::kinds::Subject;
 use crate::access::check_reading;
 use crate::http::request;
 use crate::http::status_error::StatusError;
+use crate::write::warnings;
 use crate::{Api, Caller};
 
 /// Maximum number of resources in one question.
 const NAMED_MAX: usize = 1_024;
+/// Maximum number of warnings in one response. Proxies limit the size of headers.
+const WARNINGS_MAX: usize = 10;
 
 #[derive(Deserialize)]
 struct Question {
@@ -43,7 +47,7 @@ pub(crate) async fn named_ones(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Json<Value>, StatusError> {
+) -> Result<Response, StatusError> {
     let refused = |why: &dyn Display| {
         StatusError::bad_request(format!("expected {{resources: [{{kind, namespace, name}}]}}: {why}"))
     };
@@ -71,9 +75,18 @@ pub(crate) async fn named_ones(
     // A client would take a damaged resource for a missing one, and plan to create it.
     let damaged = api.damaged().all();
     if named_well.iter().any(|document| damaged.contains(document)) {
-        api.refuse_damaged(named_well.into_iter().filter(|document| damaged.contains(document)).collect())
-            .await?;
+        api.refuse_damaged(
+            named_well.iter().filter(|document| damaged.contains(document)).cloned().collect(),
+        )
+        .await?;
     }
+    // A client that finds its manifest unchanged sends no write, and would take that for what the sites run.
+    let provisional = api.read_briefly(move |held| {
+        let found =
+            named_well.iter().filter_map(|document| warnings::of_provisional(held, document).transpose());
+        found.take(WARNINGS_MAX).collect::<Result<Vec<_>, _>>()
+    });
+    let provisional = provisional.await?.map_err(StatusError::internal)?;
     let resource = |document: &Option<Document>| {
         let document = document.as_ref()?;
         let feed = &feeds[&document.kind()];
@@ -81,5 +94,5 @@ pub(crate) async fn named_ones(
         Some(object.written_json(feed, api.feeds().versions()))
     };
     let resources: Vec<Option<Value>> = documents.iter().map(resource).collect();
-    Ok(Json(json!({"resources": resources})))
+    Ok(warnings::with(Json(json!({"resources": resources})).into_response(), &provisional))
 }

@@ -126,6 +126,10 @@ pub(crate) fn resources() -> Value {
     })
 }
 
+/// The Git commit that `GET /version` reports. The program sets it at its start, so that a new commit does not rebuild
+/// this crate.
+pub static COMMIT: std::sync::OnceLock<&str> = std::sync::OnceLock::new();
+
 /// `GET /version`. kubectl compares `major` and `minor` with its own version, and warns beyond one step. So
 /// these name the Kubernetes API that the node follows. `gitVersion` is the version of Driftless.
 pub(crate) fn version() -> Value {
@@ -133,7 +137,7 @@ pub(crate) fn version() -> Value {
         "major": "1",
         "minor": "32",
         "gitVersion": concat!("v1.32.0+driftless-", env!("CARGO_PKG_VERSION")),
-        "gitCommit": "",
+        "gitCommit": COMMIT.get().unwrap_or(&""),
         "gitTreeState": "",
         "buildDate": "",
         "goVersion": "",

@@ -4,6 +4,7 @@
 //! is `Unknown`, because a blank could look like good news.
 
 use driftless_core::name::Kind;
+use driftless_fleet::hubs::capabilities::NodeVersion;
 use driftless_fleet::site_reports::CLUSTER;
 use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_format::time::{human_duration, parse_rfc3339};
@@ -141,7 +142,10 @@ fn columns(kind: Kind) -> Vec<Column> {
             AGE,
         ],
         Kind::Revocation => vec![NAME, text("Key", |resource, _| short(resource, "/spec/key")), AGE],
-        Kind::SiteStatus | Kind::HubStatus | Kind::Setting | Kind::Entry => vec![NAME, AGE],
+        Kind::HubStatus => {
+            vec![NAME, AGE, text("Version", |hub, _| json!(NodeVersion::of_hub("", &hub["spec"]).version))]
+        }
+        Kind::SiteStatus | Kind::Setting | Kind::Entry => vec![NAME, AGE],
     }
 }
 
@@ -163,6 +167,7 @@ fn sites() -> Vec<Column> {
         wide("Overrides", |site, _| count(site, "/status/overrides")),
         wide("Ambiguous", |site, _| or_unknown(site, "/status/counts/ambiguous")),
         wide("Denied", |site, _| or_unknown(site, "/status/counts/denied")),
+        wide("Version", |site, _| names(site, "/status/versions")),
         wide("Why", |site, _| complaint(site)),
     ]
 }

@@ -10,14 +10,15 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
 use driftless_core::document::DocumentState;
 use driftless_core::json::pointer::below;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::moves::REVISION_SLOT;
 use driftless_core::resolve::path::Path;
 use driftless_core::resolve::{
-    Contribution, ExplainError, Explanation, Layer, WhyNot, resolve_and_explain, revision, short,
-    why_not as term,
+    Contribution, ExplainError, Explanation, Layer, Variable, VariableOrigin, WhyNot, resolve_and_explain,
+    revision, short, why_not as term,
 };
 use driftless_fleet::held::Held;
 use driftless_fleet::inputs::{applying_state, state_at};
@@ -31,10 +32,14 @@ use crate::history::provenance::{conflict_json, is_related, register, value_json
 use crate::http::request;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
+use crate::write::warnings;
 use crate::{Api, Caller};
 
 /// Maximum number of existing keys that an answer lists for a missing one.
 const KEYS_TOLD_MAX: usize = 20;
+/// Warning about an explanation that includes provisional events.
+const PROVISIONAL: &str = "this node holds changes from a transfer that has not finished (see `driftless status`). \
+                           The explanation includes them, but the site does not run them yet";
 
 #[derive(Deserialize)]
 struct Question {
@@ -50,7 +55,7 @@ pub(crate) async fn why(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Value>, StatusError> {
+) -> Result<Response, StatusError> {
     let question: Question = request::query(&uri)?;
     let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
     let site = readable_site(&api, &caller, &question.site, question.namespace.as_deref())?;
@@ -76,7 +81,10 @@ pub(crate) async fn why(
     answer["namespace"] = json!(namespace);
     answer["asOf"] = json!(at_ms.or(api.backend().freshness().as_of_ms).map(rfc3339));
     answer["node"] = json!(api.local().node);
-    Ok(Json(answer))
+    let is_provisional =
+        at_ms.is_none() && api.read_briefly(move |held| held.is_stalled_in(&namespace)).await?;
+    let warning = is_provisional.then(|| PROVISIONAL.to_owned());
+    Ok(warnings::with(Json(answer).into_response(), warning.as_slice()))
 }
 
 /// An explained value, with the documents that contributed to it.
@@ -218,7 +226,7 @@ fn documents(site: &Document, explanation: &Explanation) -> Vec<Document> {
     let contributed = contributions(explanation).filter_map(|found| document(namespace, found));
     let variables = explanation.variables.iter().filter_map(|(_, variable)| variable.as_ref());
     let given = variables.filter_map(|variable| {
-        let place = place_of(&variable.source, site.name(), "")?;
+        let place = place_of(variable, site.name(), "")?;
         Document::new(place.kind, namespace, &place.name).ok()
     });
     let mut documents: Vec<Document> = contributed.chain(given).collect();
@@ -234,23 +242,17 @@ struct GivenAt {
     pointer: String,
 }
 
-/// Finds the place that a variable's source names; see [`driftless_core::resolve::Variable`].
-fn place_of(source: &str, site: &str, variable: &str) -> Option<GivenAt> {
-    let of_site = |pointer: String| Some(GivenAt { kind: Kind::Site, name: site.to_owned(), pointer });
-    if let Some(name) = source.strip_prefix("override/") {
-        let pointer = below("/spec/vars", variable);
-        return Some(GivenAt { kind: Kind::Override, name: name.to_owned(), pointer });
-    }
-    if let Some(name) = source.strip_prefix("default of profile/") {
-        let pointer = "/spec/variables".to_owned();
-        return Some(GivenAt { kind: Kind::Profile, name: name.to_owned(), pointer });
-    }
-    if source == "site" {
-        return of_site(below("/spec/vars", variable));
-    }
-    match source.strip_prefix("from ")? {
-        "site.region" => of_site("/spec/region".to_owned()),
-        fact => match (fact.strip_prefix("site.labels."), fact.strip_prefix("claims.")) {
+/// Finds the place that gives a variable its value.
+fn place_of(found: &Variable, site: &str, variable: &str) -> Option<GivenAt> {
+    let at = |kind, name: &str, pointer| Some(GivenAt { kind, name: name.to_owned(), pointer });
+    let of_site = |pointer| at(Kind::Site, site, pointer);
+    match found.origin()? {
+        VariableOrigin::Override(name) => at(Kind::Override, name, below("/spec/vars", variable)),
+        VariableOrigin::Default(name) => at(Kind::Profile, name, "/spec/variables".to_owned()),
+        VariableOrigin::Site => of_site(below("/spec/vars", variable)),
+        VariableOrigin::Fact("site.region") => of_site("/spec/region".to_owned()),
+        VariableOrigin::Fact(fact) => match (fact.strip_prefix("site.labels."), fact.strip_prefix("claims."))
+        {
             (Some(label), _) => of_site(below("/metadata/labels", label)),
             (_, Some(claim)) => {
                 let pointer = below("/status/claims", claim);
@@ -281,7 +283,7 @@ fn explanation_json(explanation: &Explanation, site: &str, states: &States) -> V
         .map(|(name, variable)| {
             let shown = variable.as_ref().map(|found| {
                 let mut shown = json!({"value": found.value, "source": found.source});
-                let place = place_of(&found.source, site, name);
+                let place = place_of(found, site, name);
                 if let Some(writer) = place.and_then(|place| writer_at(states, &place)) {
                     shown["writer"] = writer;
                 }

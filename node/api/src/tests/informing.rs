@@ -251,6 +251,7 @@ async fn namespaces_are_selected_and_watched() {
 }
 
 #[tokio::test]
+#[ignore = "second tier: large"]
 async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
     let rig = Rig::hub();
     rig.create("profiles", &store_base()).await;

@@ -231,7 +231,8 @@ async fn objects_reach_no_site_of_the_first_release() {
     let message = |answer: Answer| answer.json()["message"].as_str().unwrap_or_default().to_owned();
     let refused = message(patch(&rig, json!({"spec": {"objects": objects}})).await);
     assert!(
-        refused.contains("spec.objects: would reach old-1, old-2, where a node of the first release"),
+        refused
+            .contains("cannot resolve it: old-1 (0.1.0), old-2 (0.1.0) lack the capability cluster-objects"),
         "{refused}"
     );
     let in_germany = json!({"objects": objects, "selector": {"matchLabels": {"country": "de"}}});

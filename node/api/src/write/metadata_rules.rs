@@ -1,7 +1,7 @@
 //! Rules for metadata that clients write, as in Kubernetes.
 
 use driftless_core::name::{Document, Kind};
-use driftless_core::schema::names::check_label_key;
+use driftless_core::schema::names::check_annotation_key;
 use driftless_core::schema::validate_metadata;
 use driftless_fleet::desired::goal::{ADOPT, DELETE_CLAIMS, RECREATE, check_permit};
 use driftless_fleet::drift::{MODES, Rules};
@@ -98,8 +98,7 @@ fn of_annotations(before: &Value, after: &Value) -> Vec<Cause> {
     for (key, _) in after.iter().filter(|(key, _)| before.get(key.as_str()).is_none()) {
         if is_reserved(key) {
             found.push(cause("metadata.annotations", format!("{key:?} is reserved for nodes")));
-        } else if let Err(why) = check_label_key(&key.to_lowercase()) {
-            let why = why.replace("label key", "annotation key");
+        } else if let Err(why) = check_annotation_key(key) {
             found.push(cause("metadata.annotations", why));
         }
     }

@@ -1,21 +1,22 @@
-//! Refuses a write that would bring `spec.objects` or `spec.closed` to a site of the first release.
+//! Refuses a write that would bring `spec.objects` or `spec.closed` to a node without the capability
+//! `cluster-objects`.
 //!
-//! Such a site stops resolving at a field that it does not know, and then takes no change at all.
+//! Such a node stops resolving at a field that it does not know, and then takes no change at all.
 
+use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{Reach, Subject};
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::capabilities::{NodeVersion, lacking};
 use driftless_fleet::inputs::SiteFacts;
-use driftless_fleet::site_reports::reports;
 use serde_json::Value;
 
 use crate::Api;
-use crate::http::request::SITES_NAMED_MAX;
 use crate::http::status_error::Cause;
 
 const FIELDS: [&str; 2] = ["objects", "closed"];
-const WAY: &str = "a node of the first release would stop resolving; upgrade it first";
+const REMEDY: &str = "upgrade first";
 
 /// Returns why a document may not change from `before` to `after`. It reads sites only if the change reaches others.
 pub(super) fn refusal(
@@ -37,21 +38,16 @@ pub(super) fn refusal(
     let sites = api.model().sites(held, document.namespace(), usize::MAX)?.unwrap_or_default();
     let is_new =
         |site: &Subject<'_>| new.includes(site) && !old.as_ref().is_some_and(|old| old.includes(site));
-    let older: Vec<&str> = sites
-        .values()
-        .filter(|site| is_older(site) && is_new(&site.subject()))
-        .map(|site| site.document.name())
-        .collect();
-    let named = older[..older.len().min(SITES_NAMED_MAX)].join(", ");
-    let more = older.len().checked_sub(SITES_NAMED_MAX + 1).map(|more| format!(" and {} more", more + 1));
-    Ok((!older.is_empty()).then(|| Cause {
+    let reached = sites.values().filter(|site| is_new(&site.subject()));
+    Ok(lacking(reached.flat_map(|site| nodes(site)), Capability::ClusterObjects).map(|older| Cause {
         field: format!("spec.{field}"),
-        message: format!("would reach {named}{}, where {WAY}", more.unwrap_or_default()),
+        message: format!("would reach sites that cannot resolve it: {older}; {REMEDY}"),
     }))
 }
 
 fn of_site(api: &Api, held: &Held, document: &Document, after: &Value) -> Result<Option<Cause>, StoreError> {
-    let Some(old) = SiteFacts::collect(held, document)?.filter(is_older) else { return Ok(None) };
+    let Some(old) = SiteFacts::collect(held, document)? else { return Ok(None) };
+    let Some(older) = lacking(nodes(&old), Capability::ClusterObjects) else { return Ok(None) };
     let new = old.clone().with(after.clone());
     let desired = api.inputs(held, document.namespace())?;
     let inputs = desired.inputs(&new);
@@ -61,12 +57,15 @@ fn of_site(api: &Api, held: &Held, document: &Document, after: &Value) -> Result
         let (field, reach) = reach(kind, object.name, object.spec)?;
         (reach.includes(&new.subject()) && !reach.includes(&old.subject())).then(|| Cause {
             field: "metadata.labels".to_owned(),
-            message: format!("{kind} {:?} would bring spec.{field} to the site, where {WAY}", object.name),
+            message: format!(
+                "{kind} {:?} would bring spec.{field} to the site, but {older}; {REMEDY}",
+                object.name
+            ),
         })
     }))
 }
 
-/// Returns a field of a spec that the first release does not know, and the sites that get it.
+/// Returns a field of a spec that release 0.1.0 does not know, and the sites that get it.
 fn reach<'a>(kind: Kind, name: &'a str, spec: &'a Value) -> Option<(&'static str, Reach<'a>)> {
     let field = FIELDS.into_iter().find(|field| spec.get(field).is_some())?;
     match kind {
@@ -76,8 +75,6 @@ fn reach<'a>(kind: Kind, name: &'a str, spec: &'a Value) -> Option<(&'static str
     }
 }
 
-fn is_older(site: &SiteFacts) -> bool {
-    site.report
-        .as_ref()
-        .is_some_and(|report| reports(&report["status"]).any(|report| report.is_of_first_release()))
+fn nodes(site: &SiteFacts) -> impl Iterator<Item = NodeVersion> {
+    site.report.iter().flat_map(|report| NodeVersion::of_site(site.document.name(), &report["status"]))
 }

@@ -2,16 +2,19 @@
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::unprotected;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::capabilities::{lacking, other_hubs};
+use driftless_fleet::hubs::content_quota;
 use driftless_fleet::inputs::pin;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Api;
-use crate::http::request::SITES_NAMED_MAX;
+use crate::http::request::{SITES_NAMED_MAX, WarningCode};
 use crate::kubernetes::kinds::Served;
 use crate::resolution::impact::{Changed, Effect};
 
@@ -20,7 +23,9 @@ const CHARS_MAX: usize = 1_000;
 /// Conditions of a resource that show a problem.
 const BAD: [&str; 3] = ["Ambiguous", "Failed", crate::fleet::masks::MASKED];
 
-/// Warning about a profile or an override without sites.
+/// Warning about a profile or an override without sites, which `ignoreWarning=NothingMatched` turns off.
+///
+/// The `import` of releases before 0.3.0 recognises it by its first five words, so those must not change.
 pub(crate) const NO_SITE: &str =
     "its selector matches no site; `driftless get sites --show-labels` shows their labels";
 
@@ -51,6 +56,7 @@ pub(crate) fn of_resource(
     resource: &Value,
     status: Option<&str>,
     of_sites: &[String],
+    ignored: Option<WarningCode>,
 ) -> Vec<String> {
     // A site may write any status, and one of another form has no conditions to warn of.
     let status = status.map_or_else(|| Status::deserialize(&resource["status"]), serde_json::from_str);
@@ -63,7 +69,9 @@ pub(crate) fn of_resource(
     });
     let idle = of_profile(document, resource).into_iter().chain(is_unmatched.then(|| NO_SITE.to_owned()));
     let name = format!("{}/{}", Served::by_kind(document.kind()).singular, document.name());
-    of_sites.iter().cloned().chain(bad).chain(idle).map(|said| format!("{name}: {said}")).collect()
+    let all = of_sites.iter().cloned().chain(bad).chain(idle);
+    let wanted = all.filter(|said| ignored != Some(WarningCode::NothingMatched) || said != NO_SITE);
+    wanted.map(|said| format!("{name}: {said}")).collect()
 }
 
 /// The part of a status that warnings read.
@@ -123,10 +131,23 @@ pub(crate) fn of_variables(
 pub(crate) fn of_provisional(held: &Held, document: &Document) -> Result<Option<String>, StoreError> {
     let is_affected = held.is_stalled_in(document.namespace()) && held.complete().is_rewound(document)?;
     Ok(is_affected.then(|| {
-        "it has changes from a transfer that did not finish, which sites do not run yet (see `driftless status`). Any \
-         change of it here releases them too, so check `driftless history`; a write without a change does not"
-            .to_owned()
+        format!(
+            "{document} has changes from a transfer that did not finish, which sites do not run yet (see `driftless \
+             status`). Any change of it here releases them too, so check `driftless history`; a write without a change \
+             does not"
+        )
     }))
+}
+
+/// Returns a warning if a document holds a content quota that some hubs do not enforce.
+///
+/// A refusal would keep an operator from raising a quota for as long as an upgrade takes.
+pub(crate) fn of_quota(held: &Held, document: &Document) -> Result<Option<String>, StoreError> {
+    if document.namespace() != content_quota::NAMESPACE {
+        return Ok(None);
+    }
+    let older = lacking(other_hubs(held)?, Capability::ContentQuotas);
+    Ok(older.map(|older| format!("not all hubs enforce quotas: {older}")))
 }
 
 /// Adds warnings to an answer.

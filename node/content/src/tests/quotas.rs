@@ -12,7 +12,7 @@ const LIMIT: u64 = 200_000;
 #[test]
 fn a_neighbour_changes_neither_what_a_namespace_stores_nor_which_pushes_succeed() {
     let mut refusals = [0; 2];
-    for seed in seeds(6) {
+    for seed in seeds(48) {
         let mut random = Random::new(seed);
         let assigned = random.chance(500).then(|| random.within(20_000..150_000));
         let quotas = Quotas::from([("lab".to_owned(), assigned), ("shop".to_owned(), None)]);

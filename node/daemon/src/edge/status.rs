@@ -1,7 +1,7 @@
 //! The node's report in its site's `SiteStatus`, written whenever it changes.
 //!
 //! The report has the fields `active`, `desired`, `hook`, `conditions`, `content` and `cluster`. `active` is `{configHash,
-//! appliedAt, profiles}`, and `desired` is `{configHash}`. `hook` is `{configHash, exitCode}`, or has
+//! appliedAt, profiles}`, and `desired` is `{configHash, resolver}`. `hook` is `{configHash, exitCode}`, or has
 //! `outcome` if there is no exit code.
 //!
 //! A site can have several nodes, and [`driftless_fleet::site_reports`] defines where each of them writes. A
@@ -20,7 +20,8 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Write, WriteError, merge_patch};
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
-use driftless_fleet::site_reports::{FIELDS, TAKEN_UP, reports};
+use driftless_fleet::hubs::capabilities::Announcement;
+use driftless_fleet::site_reports::{FIELDS, RESOLVER, TAKEN_UP, reports};
 use driftless_identity::principal::Place;
 use serde_json::{Map, Value, json};
 
@@ -76,13 +77,16 @@ pub(super) struct Report {
 impl Report {
     /// Returns the fields of the node's own report. Unknown ones are left out.
     fn fields(&self) -> Map<String, Value> {
-        let desired = self.desired.as_ref().map(|hash| json!({"configHash": hash}));
+        let mut desired = json!({RESOLVER: Announcement::current()});
+        if let Some(hash) = &self.desired {
+            desired["configHash"] = json!(hash);
+        }
         let mut conditions = self.conditions.clone();
         conditions.sort_by_key(|condition| condition.kind);
         let conditions: Vec<Value> = conditions.iter().map(Condition::to_json).collect();
         let values = [
             self.active.clone(),
-            desired,
+            Some(desired),
             self.hook.clone(),
             Some(json!(conditions)),
             self.content.clone(),

@@ -3,19 +3,21 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use driftless_core::capability::Capability;
 use driftless_core::name::{Document, FLEET_NAMESPACE, Kind};
 use driftless_core::replica::WriteError;
 use driftless_fleet::catch_up;
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::capabilities::Announcement;
 use driftless_identity::hub_status_resource;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::addresses::Advertise;
+use crate::Runtime;
 use crate::credentials::hub_status::with_access;
 use crate::enrolment::admission;
 use crate::options::api_url;
-use crate::{Runtime, entries};
 
 /// Interval at which a restored hub checks whether it has caught up.
 const CATCH_UP_POLL: Duration = Duration::from_secs(1);
@@ -88,10 +90,13 @@ fn write_status(
 ) -> Result<Vec<String>, WriteError> {
     let remembered = remembered_addresses(replica, name);
     let addresses = advertise.addresses(remembered.clone());
-    let mut resource =
-        hub_status_resource(name, &addresses, &told_api_url(api, &addresses), env!("CARGO_PKG_VERSION"));
-    resource["spec"][entries::KNOWN] = json!(true);
-    resource["spec"][driftless_fleet::rollout::KNOWN] = json!(true);
+    let Announcement { version, capabilities } = Announcement::current();
+    let mut resource = hub_status_resource(name, &addresses, &told_api_url(api, &addresses), &version);
+    resource["spec"]["capabilities"] = json!(capabilities);
+    // Release 0.2.0 reads these two capabilities as flags.
+    for flag in [Capability::Entries, Capability::Rollouts] {
+        resource["spec"][flag.name()] = json!(true);
+    }
     if let Some(explicit) = advertise.explicit(remembered) {
         resource["spec"]["advertise"] = json!(explicit);
     }

@@ -196,7 +196,7 @@ mod tests {
     fn a_site_passes_over_only_what_leaves_its_resolution_alone() {
         let site = Document::new(Kind::Site, "acme", "store-17").unwrap();
         let mut passed = 0;
-        for seed in seeds(8) {
+        for seed in seeds(64) {
             let (mut random, mut replica, mut relevant) = (Random::new(seed), fleet(), Relevant::default());
             let (mut last, mut revisions) = (None, vec![]);
             for step in 0..100 {

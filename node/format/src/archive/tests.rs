@@ -57,6 +57,7 @@ fn every_truncation_and_a_wrong_checksum_of_a_chart_are_refused() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn files_that_no_node_unpacks_have_no_limit() {
     let disk_image = [gzip(&header("disk.raw", 400 << 20, EntryType::Regular)), zeros(401)].concat();
     for bytes in [&b"plain text"[..], &[7; 2_000], &gzip(b"a log"), &disk_image] {
@@ -65,6 +66,7 @@ fn files_that_no_node_unpacks_have_no_limit() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn oversized_headers_members_and_subcharts_are_refused_with_the_limit() {
     let after = |first: &[u8], name: &str, mebibytes: usize, kind| {
         [gzip(&[first, &header(name, (mebibytes as u64) << 20, kind)].concat()), zeros(mebibytes + 1)]

@@ -28,6 +28,8 @@ pub(crate) struct Gone {
     pub(crate) since_ms: u64,
     pub(crate) heard_ms: i64,
     pub(crate) reason: String,
+    /// Whether an operator cut the link, at either end.
+    pub(crate) was_cut: bool,
     pub(crate) interest: Option<Interest>,
     pub(crate) known: BTreeMap<Scope, Known>,
 }
@@ -86,13 +88,14 @@ impl Away {
         let began_ms = session.since_ms;
         let since_ms = node.now_ms;
         let peer = session.peer.clone();
+        let was_cut = *reason == Reason::Cut || session.is_cut_by_peer;
         let reason = reason.to_string();
         let (interest, known) = match before {
             // A session that was refused or broke before the peer had greeted tells nothing new of what it holds.
             Some(before) if !session.is_live() => (before.interest, before.known),
             before => (session.interest().cloned(), self.last_known(session, before, node, holdings)),
         };
-        self.peers.insert(id, Gone { peer, began_ms, since_ms, heard_ms, reason, interest, known });
+        self.peers.insert(id, Gone { peer, began_ms, since_ms, heard_ms, reason, was_cut, interest, known });
     }
 
     /// Says what a peer holds as far as its last session told.

@@ -115,7 +115,7 @@ impl Standing<'_> {
             key: self.key,
             peer: self.peer.clone(),
             connected: self.session.is_some(),
-            cut: is_cut,
+            cut: is_cut || (self.session.is_none() && self.gone.is_some_and(|gone| gone.was_cut)),
             heard_ms: now_ms.saturating_sub(heard),
             delivery,
         })

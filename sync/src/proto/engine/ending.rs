@@ -32,6 +32,22 @@ impl Engine {
         self.end_those(|_| Some(reason.clone()), out);
     }
 
+    /// Records the [code](Reason::code) and text with which the peer closed a session, before the session is forgotten.
+    ///
+    /// The engine calls this for a `Bye`. A shell calls it before [`Input::Closed`](crate::proto::Input::Closed) if
+    /// its transport carries a close code, since a refusal sends no `Bye`.
+    pub fn note_peer_close(&mut self, id: SessionId, code: u32, text: &str) {
+        let Some(session) = self.sessions.get_mut(id) else { return };
+        session.is_cut_by_peer = code == Reason::Cut.code() || Reason::is_legacy_cut(text);
+    }
+
+    /// Returns whether a peer has ended a session because this node's key is revoked, since the last call.
+    ///
+    /// This is the peer's claim, and no proof.
+    pub fn take_revocation_claim(&mut self) -> bool {
+        std::mem::take(&mut self.has_revocation_claim)
+    }
+
     /// Ends a session because the uplink has moved to another one.
     pub fn end_moved(&mut self, id: SessionId, out: &mut Vec<Output>) {
         self.end(id, Reason::Moved, out);
@@ -108,7 +124,7 @@ impl Engine {
     pub(super) fn end(&mut self, id: SessionId, reason: Reason, out: &mut Vec<Output>) {
         let Some(session) = self.sessions.get_mut(id) else { return };
         let code = reason.code();
-        let text = reason.to_string();
+        let text = reason.wire_text();
         self.gate.note_end(&session.peer, &reason, self.node.now_ms);
         if !matches!(reason, Reason::Peer(_)) {
             session.send(&Frame::Bye { code, reason: text.clone() }, Class::Control, out);

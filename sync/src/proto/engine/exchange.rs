@@ -14,6 +14,7 @@ pub(super) mod sender;
 
 use std::sync::Arc;
 
+use driftless_core::capability::{Capabilities, Capability};
 use driftless_core::event::version_vector::Vector;
 use driftless_core::log::Earlier;
 use driftless_core::name::Scope;
@@ -107,7 +108,7 @@ impl Exchange {
             holdings,
             knows_entries: true,
             offers_blobs: node.offers_blobs,
-            knows_watermarks: true,
+            capabilities: Capabilities::CURRENT.with(Capability::Blobs, node.offers_blobs),
         };
         session.send(&Frame::Hello(hello), Class::Control, out);
         said.into_iter().for_each(|(scope, own)| session.scopes.say(&scope, own));

@@ -6,6 +6,7 @@ pub mod footprint;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use driftless_core::capability::Capability;
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
@@ -79,7 +80,7 @@ impl Engine {
 
     /// Tells whether the peer of a session has greeted, and serves blobs.
     pub fn offers_blobs(&self, id: SessionId) -> bool {
-        self.sessions.get(&id).is_some_and(Session::offers_blobs)
+        self.sessions.get(&id).is_some_and(|session| session.supports(Capability::Blobs))
     }
 
     /// Tells whether both sides of a session have greeted.

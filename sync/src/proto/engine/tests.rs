@@ -19,6 +19,7 @@ mod trust;
 
 use std::collections::BTreeSet;
 
+use driftless_core::capability::Capabilities;
 use driftless_core::event::pack::Pack;
 use driftless_core::name::Kind;
 use driftless_core::store::MemoryStore;
@@ -516,7 +517,7 @@ fn frames_out_of_turn_end_the_session() {
                 holdings: frame::Holdings::Root([0; 16]),
                 knows_entries: true,
                 offers_blobs: false,
-                knows_watermarks: true,
+                capabilities: Capabilities::CURRENT,
             };
             frame::encode(number, &Frame::Hello(hello))
         }),
@@ -561,7 +562,7 @@ fn frames_of_unknown_type_are_skipped() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(testing::cases(48)))]
 
     /// Whatever two hubs and an edge wrote apart from each other, they agree after one session each.
     #[test]

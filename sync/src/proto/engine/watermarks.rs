@@ -20,6 +20,7 @@ mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use driftless_core::capability::Capability;
 use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
 use driftless_core::replica::{Replica, ReplicaView};
@@ -106,7 +107,7 @@ impl Watermarks {
         }
         let transfer = self.transfers.entry(session.id).or_default();
         transfer.receive(heads, node.now_ms)?;
-        if !session.knows_watermarks() {
+        if !session.supports(Capability::CompleteStates) {
             legacy::events(transfer, session, backlog, node, replica);
             return Ok(());
         }
@@ -146,7 +147,7 @@ impl Watermarks {
     pub(crate) fn ask(&mut self, session: &Session, node: &ThisNode, replica: &Replica) {
         if replica.is_catching_up() && session.is_live() && is_source(session, node) {
             let transfer = self.transfers.entry(session.id).or_default();
-            match session.knows_watermarks() {
+            match session.supports(Capability::CompleteStates) {
                 true => transfer.ask_by(node.now_ms),
                 false => legacy::probe_later(transfer, node),
             }
@@ -204,7 +205,7 @@ impl Watermarks {
         }
         for (id, transfer) in self.transfers.iter_mut().filter(|(_, transfer)| transfer.is_due(node.now_ms)) {
             let Some(session) = sessions.get_mut(*id) else { continue };
-            match session.knows_watermarks() {
+            match session.supports(Capability::CompleteStates) {
                 true => request(transfer, session, node, replica, out),
                 false => legacy::probe(transfer, session, holdings, node, replica, out),
             }

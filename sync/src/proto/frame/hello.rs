@@ -1,10 +1,20 @@
 //! The greeting, as it stands on the wire.
 
+use driftless_core::capability::{Capabilities, Capability};
 use driftless_core::event::codec::{DecodeError, Reader, Writer};
 use driftless_core::ids::{Boot, FleetId};
 
 use super::{Held, Hello, Holdings, decode_scope};
 use crate::proto::interest::{INTEREST_SCOPES_MAX, Interest};
+
+impl Hello {
+    /// Returns the sender's capabilities, which are inferred if it announces none.
+    pub fn supported(&self) -> Capabilities {
+        let is_v0_2 = self.capabilities == Capabilities::NONE && self.knows_entries;
+        let capabilities = if is_v0_2 { Capabilities::V0_2 } else { self.capabilities };
+        capabilities.with(Capability::Entries, self.knows_entries).with(Capability::Blobs, self.offers_blobs)
+    }
+}
 
 pub(super) fn encode(body: &mut Writer, hello: &Hello) {
     for version in [hello.protocol.0, hello.protocol.1, hello.schema.0, hello.schema.1] {
@@ -31,10 +41,10 @@ pub(super) fn encode(body: &mut Writer, hello: &Hello) {
             scopes.iter().for_each(|held| held.encode(body));
         }
     }
-    // Nodes of the first release skip what follows here.
-    let capabilities = [hello.knows_entries, hello.offers_blobs, hello.knows_watermarks];
-    let length = capabilities.iter().rposition(|has| *has).map_or(0, |last| last + 1);
-    capabilities[..length].iter().for_each(|has| body.byte((*has).into()));
+    // Release 0.1.0 skips all of these, and 0.2.0 the last. Trailing zeros are left out.
+    let extensions = [hello.knows_entries.into(), hello.offers_blobs.into(), hello.capabilities.bits()];
+    let length = extensions.iter().rposition(|value| *value != 0).map_or(0, |last| last + 1);
+    extensions[..length].iter().for_each(|value| body.varint(*value));
 }
 
 pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
@@ -62,7 +72,7 @@ pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
     };
     let knows_entries = reader.remaining() > 0 && reader.byte("hello entries")? == 1;
     let offers_blobs = reader.remaining() > 0 && reader.byte("hello blobs")? == 1;
-    let knows_watermarks = reader.remaining() > 0 && reader.byte("hello watermarks")? == 1;
+    let bits = if reader.remaining() > 0 { reader.varint("hello capabilities")? } else { 0 };
     Ok(Hello {
         protocol,
         schema,
@@ -72,6 +82,6 @@ pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Hello, DecodeError> {
         holdings,
         knows_entries,
         offers_blobs,
-        knows_watermarks,
+        capabilities: Capabilities::from_bits(bits),
     })
 }

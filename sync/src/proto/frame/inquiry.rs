@@ -175,7 +175,7 @@ pub struct PeerDelivery {
     pub peer: PeerKind,
     /// Whether a session is open.
     pub connected: bool,
-    /// Whether an operator has cut this link at the node that answers.
+    /// Whether an operator has cut this link at the node that answers, or a cut at either end closed the last session.
     pub cut: bool,
     /// How long ago the peer last acknowledged something or, if it has not, the session began, in
     /// milliseconds: what is durable there was so by then.

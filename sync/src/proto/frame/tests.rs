@@ -4,6 +4,7 @@ mod encodings;
 
 use std::collections::BTreeSet;
 
+use driftless_core::capability::Capabilities;
 use driftless_core::event::ChainId;
 use driftless_core::event::pack::Pack;
 use driftless_core::event::version_vector::Head;
@@ -40,7 +41,7 @@ fn hello(scopes: &[&str]) -> Hello {
         holdings: Holdings::Scopes(vec![HELD; scopes.len()]),
         knows_entries: false,
         offers_blobs: false,
-        knows_watermarks: false,
+        capabilities: Capabilities::NONE,
     }
 }
 
@@ -71,7 +72,11 @@ pub(in crate::proto) fn frames() -> Vec<Frame> {
         Frame::Hello(Hello { interest: Interest::All, holdings: Holdings::Root([3; 16]), ..hello(&[]) }),
         Frame::Hello(Hello { knows_entries: true, ..hello(&["fleet"]) }),
         Frame::Hello(Hello { knows_entries: true, offers_blobs: true, ..hello(&["fleet"]) }),
-        Frame::Hello(Hello { knows_entries: true, knows_watermarks: true, ..hello(&["fleet"]) }),
+        Frame::Hello(Hello {
+            knows_entries: true,
+            capabilities: Capabilities::from_bits(1),
+            ..hello(&["fleet"])
+        }),
         Frame::Vector { scope: scope("fleet"), vector: vector(), ask: Ask::Reply },
         Frame::Vector { scope: scope("profiles/acme"), vector: Vector::default(), ask: Ask::Restart },
         Frame::Restarted { scope: scope("fleet") },

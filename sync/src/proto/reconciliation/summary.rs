@@ -178,7 +178,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(24))]
+        #![proptest_config(ProptestConfig::with_cases(testing::cases(24)))]
 
         /// What is kept commit by commit is what all scopes give at once, whatever was written.
         #[test]

@@ -7,6 +7,7 @@ use super::machine::Machine;
 use super::*;
 
 #[test]
+#[ignore = "second tier: needs skopeo"]
 fn skopeo_and_containerd_get_the_images_of_a_site_that_is_cut_off() {
     if !has(&["skopeo", "ctr"]) {
         return;
@@ -44,6 +45,7 @@ fn skopeo_and_containerd_get_the_images_of_a_site_that_is_cut_off() {
 }
 
 #[test]
+#[ignore = "second tier: needs skopeo"]
 fn what_skopeo_oras_and_helm_push_to_a_hub_comes_back_from_hub_and_edge() {
     if !has(&["skopeo", "oras", "helm"]) {
         return;

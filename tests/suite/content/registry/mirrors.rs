@@ -12,6 +12,9 @@ use crate::rig::{driftless, now, without_settings};
 
 #[test]
 fn a_failing_upstream_harms_neither_what_the_hub_serves_nor_its_disk() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let fleet = Fleet::new();
     let upstream = Upstream::start(&fleet);
     let first = upstream.publish(&fleet, "1.0", 1);

@@ -14,6 +14,9 @@ const BLOB_BYTES: usize = 12 << 20;
 
 #[tokio::test]
 async fn downloads_and_uploads_end_with_their_token() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let fleet = Fleet::new();
     let blob = vec![7; BLOB_BYTES];
     let (digest, new) = (Digest::of(&blob), Digest::of(b"first, second"));

@@ -10,6 +10,7 @@ const TAG: &str = "--new-bundle-format=false --use-signing-config=false --tlog-u
 const BUNDLE: &str = "--signing-config services.json --trusted-root roots.json";
 
 #[test]
+#[ignore = "second tier: needs cosign"]
 fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() {
     let mut fleet = Fleet::new();
     let Some(builder) = Builder::of(&fleet) else { return };
@@ -83,6 +84,7 @@ fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() 
 }
 
 #[test]
+#[ignore = "second tier: needs cosign"]
 fn a_version_that_is_pushed_again_needs_signatures_again() {
     let mut fleet = Fleet::new();
     let Some(builder) = Builder::of(&fleet) else { return };
@@ -131,6 +133,7 @@ fn a_version_that_is_pushed_again_needs_signatures_again() {
 }
 
 #[test]
+#[ignore = "second tier: needs cosign"]
 fn a_hub_makes_a_release_of_each_chosen_tag_once_it_is_signed() {
     let mut fleet = Fleet::new();
     let Some(builder) = Builder::of(&fleet) else { return };

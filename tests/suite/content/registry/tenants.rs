@@ -4,6 +4,9 @@ use super::*;
 
 #[test]
 fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let mut fleet = Fleet::new();
     restart_with(&mut fleet, HUB, &["--content-limit", "800kB"]);
     let release = |fleet: &Fleet, namespace: &str, version: u64| {
@@ -76,6 +79,9 @@ fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
 
 #[test]
 fn a_smaller_hub_that_returns_copies_each_namespace_within_its_share() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     const SMALL: &str = "hub-us";
     let mut fleet = Fleet::of_two_regions();
     fleet.node(SMALL).stop();
@@ -94,6 +100,9 @@ fn a_smaller_hub_that_returns_copies_each_namespace_within_its_share() {
 
 #[test]
 fn manifests_and_pages_of_referrers_have_a_size_limit() {
+    if !crate::rig::has_curl() {
+        return;
+    }
     let fleet = Fleet::new();
     let operator = token(&fleet, "operator@default");
     let subject = put_image(&fleet, HUB, &operator, "1", "one");

@@ -30,6 +30,7 @@ fn store_in_tmpfs_is_reported_with_either_engine() {
 
 /// A volume whose files belong to another user, as with `fsGroup` in Kubernetes. Only the owner may set attributes.
 #[test]
+#[ignore = "second tier: needs root"]
 fn sled_files_of_another_user_are_reported_until_compaction() {
     if !succeeds("[ $(id -u) = 0 ]") {
         return skipped("root", "it acts as two users");

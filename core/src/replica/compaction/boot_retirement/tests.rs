@@ -83,6 +83,7 @@ fn size(node: &mut Node) -> [usize; 5] {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn two_thousand_starts_leave_no_more_than_a_hundred() {
     let (mut hub, _, mut edge) = fleet_of_boots();
     let mut sizes = vec![];

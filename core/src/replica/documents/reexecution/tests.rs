@@ -220,6 +220,7 @@ fn outdated_documents_are_read_together_as_one_by_one() {
 /// The store fails at one batch or another, and the node stops there: once with all that was applied on its disk, once
 /// with what was flushed. Of the first batches each has its turn; later ones are alike.
 #[test]
+#[ignore = "second tier: large"]
 fn a_crash_at_any_time_ends_in_the_same_documents() {
     let (hub, authority) = revoked(200);
     let disk = hub.store().fork();

@@ -415,7 +415,7 @@ fn sled_with_a_run_gone_is_repaired_by_a_peer_and_reopens_whole() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(48)))]
 
     #[test]
     fn whatever_runs_and_documents_are_lost_a_whole_peer_gives_them_back(

@@ -289,7 +289,7 @@ fn a_crash_while_a_store_closes_leaves_all_of_it_or_the_record() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(48)))]
 
     /// Hubs as they were at several times, and tills, are met in any order and any number of times.
     #[test]

@@ -76,6 +76,7 @@ fn a_switch_that_is_cut_short_leaves_one_of_two_whole_stores() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn garbage_beyond_the_limit_is_written_off_by_itself() {
     with_each(|engine| {
         let (_dir, mut store) = new(engine);

@@ -53,7 +53,14 @@ const ACTIVE: Shape = Fields(&[
 
 const REPORTED: &[Field] = &[
     field("active", ACTIVE, "The active configuration of the site."),
-    field("desired", HASH, "The desired configuration, as the site computed it."),
+    field(
+        "desired",
+        Fields(&[
+            field("configHash", Text, "BLAKE3 of values and apps as RFC 8785 JSON."),
+            field("resolver", Open, "The version and the capabilities of the node."),
+        ]),
+        "The desired configuration, as the site computed it.",
+    ),
     field("hook", Open, "The result of the --on-change command: outcome, exit code, output."),
     field("claims", Map(&Text), "Facts that the site reports of itself, which selectors match."),
     field("conditions", CONDITIONS, "Applied, CatchingUp, Held, Inventory, NoProfile, ResolutionFailed."),
@@ -98,6 +105,7 @@ const SITE_STATUS: &[Field] = &[
     field("claims", Map(&Text), "Facts that the site reports of itself, which selectors match."),
     field("hook", Open, "The result of the --on-change command, as the site reports it."),
     field("node", Text, "The node of the site that reported."),
+    field("versions", List(&Text), "The versions of Driftless that the site's nodes last reported."),
     field(
         "nodes",
         Map(&Open),
@@ -140,8 +148,9 @@ const HUB: &[Field] = &[
 const HUB_STATUS: &[Field] = &[
     field("addresses", List(&Text), "Where edges and hubs reach it."),
     field("api", Text, "The URL of its API."),
-    field("version", Text, "The version that it runs."),
-    field("entries", Boolean, "Whether it takes the entries that programs of sites keep."),
+    field("version", Text, "The version that it runs. Release 0.2.0 calls itself 0.1.0."),
+    field("capabilities", List(&Text), "The names of its capabilities, since 0.3.0."),
+    field("entries", Boolean, "The capability entries, as release 0.2.0 reads it."),
     field(
         "withdrawnTokens",
         Map(&COUNT),

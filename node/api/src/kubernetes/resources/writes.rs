@@ -203,7 +203,7 @@ pub(crate) async fn delete(change: Change) -> Answer {
     let is_dry_run = request.dry_run;
     let outcome = write_within(&api, request, query.max_sites()?).await?;
     if !outcome.deleted {
-        return answer(&api, outcome, is_dry_run, vec![]).await;
+        return answer(&api, outcome, is_dry_run, vec![], None).await;
     }
     let deleted = Json(json!({
         "kind": "Status",
@@ -217,7 +217,7 @@ pub(crate) async fn delete(change: Change) -> Answer {
             "uid": outcome.view.resource["metadata"]["uid"],
         },
     }));
-    let said = warnings::of_resource(&document, &Value::Null, None, &outcome.warnings);
+    let said = warnings::of_resource(&document, &Value::Null, None, &outcome.warnings, None);
     Ok(warnings::with(deleted.into_response(), &said))
 }
 
@@ -274,13 +274,20 @@ pub(crate) async fn delete_collection(change: Change) -> Answer {
 async fn finish(api: &Api, request: WriteRequest, query: &WriteQuery, told: Vec<String>) -> Answer {
     let is_dry_run = request.dry_run;
     let outcome = write_within(api, request, query.max_sites()?).await?;
-    answer(api, outcome, is_dry_run, told).await
+    answer(api, outcome, is_dry_run, told, query.ignore_warning).await
 }
 
-async fn answer(api: &Api, outcome: WriteOutcome, is_dry_run: bool, told: Vec<String>) -> Answer {
+async fn answer(
+    api: &Api,
+    outcome: WriteOutcome,
+    is_dry_run: bool,
+    told: Vec<String>,
+    ignored: Option<request::WarningCode>,
+) -> Answer {
     let WriteOutcome { view, created, warnings, .. } = outcome;
     let after = after_write(api, &view, is_dry_run).instrument(trace_span!("answer")).await?;
-    let mut said = warnings::of_resource(&view.document, &view.resource, after.status.as_deref(), &warnings);
+    let mut said =
+        warnings::of_resource(&view.document, &view.resource, after.status.as_deref(), &warnings, ignored);
     said.extend(told);
     let code = if created { StatusCode::CREATED } else { StatusCode::OK };
     let answer = (code, [(header::CONTENT_TYPE, JSON)], after.text).into_response();

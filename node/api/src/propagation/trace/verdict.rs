@@ -3,7 +3,7 @@
 use driftless_core::name::Scope;
 use driftless_fleet::hub_answers::{HubName, Silence};
 use driftless_format::time::{human_duration, rfc3339};
-use driftless_sync::proto::{Delivery, PeerDelivery, PeerKind};
+use driftless_sync::proto::{Delivery, PeerDelivery, PeerKind, Reason};
 use serde_json::{Value, json};
 
 /// A reason: one word and one sentence.
@@ -122,7 +122,7 @@ pub(crate) fn of_peer(hub: &str, told: &PeerDelivery, scope: &Scope) -> Verdict 
         }
         Delivery::NotConnected { for_ms, reason } => {
             let ago = human_duration(*for_ms);
-            if told.cut || reason.contains("cut by operator") {
+            if told.cut || Reason::is_legacy_cut(reason) {
                 Verdict::new(
                     State::NotConnected,
                     "CutByOperator",

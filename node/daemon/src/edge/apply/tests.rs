@@ -328,7 +328,7 @@ async fn a_resolution_that_fails_keeps_what_is_active() {
     store.put(Kind::Profile, "clash", json!({"spec": spec})).await;
     let status = store.says(applied("ResolutionFailed")).await;
     assert_eq!(condition(&status, "ResolutionFailed")["status"], "True");
-    assert!(status.get("desired").is_none());
+    assert!(status["desired"].get("configHash").is_none());
     assert_eq!(edge.active.borrow().clone().unwrap(), before);
 }
 

@@ -1,6 +1,7 @@
 //! The start of a rollout: what it moves from and to, or why it cannot begin.
 
 use driftless_content::release::Release;
+use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{LabelSelector, Replica, View, before};
 use driftless_core::resolve::moves::{Move, State};
@@ -10,8 +11,8 @@ use serde_json::Value;
 
 use super::{Rollout, driving};
 use crate::hubs;
+use crate::hubs::capabilities::{lacking, other_hubs};
 use crate::inputs::{spec_at, versions_in};
-use crate::rollout::KNOWN;
 use crate::rollout::coordinator::Wait;
 
 /// Most aborted rollouts whose targets sites still run, for each subject.
@@ -130,11 +131,11 @@ impl Rollout {
             )
         } else if let Some(why) = &self.invalid {
             ("Invalid", why.clone())
-        } else if let Some(hub) = hubs::lacking(replica, KNOWN)? {
+        } else if let Some(hubs) = lacking(other_hubs(replica)?, Capability::Rollouts) {
             (
                 "OlderHub",
                 format!(
-                    "hub {hub} does not know rollouts, and its writes would end them; upgrade or revoke it"
+                    "a write at an older hub would end the rollout: {hubs}; upgrade or revoke each such hub"
                 ),
             )
         } else if self.subject.is_some()

@@ -1,47 +1,81 @@
-//! `version` prints the versions of this program and of the node.
+//! `version` prints the versions of this program, of the node, and of all nodes of the fleet.
 
 use clap::Args;
-use serde_json::json;
+use driftless_core::capability::Capabilities;
+use driftless_core::name::Kind;
+use driftless_fleet::hubs::capabilities::NodeVersion;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
 use crate::cli::client::query::Query;
+use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
+use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
 /// Show the versions of this program and of the node
+///
+/// --nodes lists the hubs and the namespace's edges with the version that each last reported, and the capabilities
+/// of this program that it lacks.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   driftless version
-  driftless version --client")]
+  driftless version --client
+  driftless version --nodes -n shop")]
 pub struct Version {
     /// Show only the version of this program
     #[arg(long)]
     pub client: bool,
+    /// List the version of each hub and edge too
+    #[arg(long, conflicts_with = "client")]
+    pub nodes: bool,
     /// json or yaml
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
+}
+
+/// The part of Kubernetes' `version.Info` that is printed. The commit is empty if the build did not know it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct BuildVersion {
+    git_version: String,
+    #[serde(default)]
+    git_commit: String,
+}
+
+/// One row of `--nodes`.
+#[derive(Serialize)]
+struct NodeRow {
+    role: &'static str,
+    name: String,
+    version: String,
+    lacks: Vec<&'static str>,
 }
 
 impl Version {
     pub(in crate::cli) async fn run(self, global: &Global) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let ours = env!("CARGO_PKG_VERSION");
-        if output.wants_table() {
-            print::out(&format!("Client Version: v{ours}\n"))?;
-        }
-        let mut answer = json!({"clientVersion": {"gitVersion": format!("v{ours}")}});
+        let show = |text: String| if output.wants_table() { print::out(&text) } else { Ok(()) };
+        let client = BuildVersion {
+            git_version: concat!("v", env!("CARGO_PKG_VERSION")).to_owned(),
+            git_commit: env!("DRIFTLESS_COMMIT").to_owned(),
+        };
+        show(client.lines("Client"))?;
+        let mut answer = json!({"clientVersion": client});
         if !self.client {
-            let theirs = Session::open(global)?.get(&Query::new("/version")).await?;
-            if output.wants_table() {
-                print::out(&format!(
-                    "Server Version: {}\n",
-                    theirs["gitVersion"].as_str().unwrap_or("unknown")
-                ))?;
+            let session = Session::open(global)?;
+            answer["serverVersion"] = session.get(&Query::new("/version")).await?;
+            let server = BuildVersion::deserialize(&answer["serverVersion"]);
+            show(server.map_err(|error| Failure::answer("the version", error.to_string()))?.lines("Server"))?;
+            if self.nodes {
+                let nodes = nodes(&session).await?;
+                show(table(&nodes))?;
+                answer["nodes"] = json!(nodes);
             }
-            answer["serverVersion"] = theirs;
         }
         if output.wants_table() {
             Ok(())
@@ -49,4 +83,40 @@ impl Version {
             print::out_as(&output, &render_objects(&[answer], true, &output, false)?)
         }
     }
+}
+
+impl BuildVersion {
+    fn lines(&self, side: &str) -> String {
+        let commit = if self.git_commit.is_empty() { "unknown" } else { &self.git_commit };
+        format!("{side} Version: {}\n{side} Commit: {commit}\n", self.git_version)
+    }
+}
+
+async fn nodes(session: &Session) -> Result<Vec<NodeRow>, Failure> {
+    let row = |role, node: NodeVersion| {
+        let lacks =
+            Capabilities::CURRENT.iter().filter(|capability| !node.capabilities.contains(*capability));
+        NodeRow { role, lacks: lacks.map(|it| it.name()).collect(), name: node.name, version: node.version }
+    };
+    let mut rows = vec![];
+    for (kind, namespace) in [(Kind::HubStatus, None), (Kind::SiteStatus, Some(session.namespace.as_str()))] {
+        let list: Value = session.list(&Resource::of_kind(kind).path(namespace, None), false).await?;
+        for status in list["items"].as_array().into_iter().flatten() {
+            let name = status["metadata"]["name"].as_str().unwrap_or_default();
+            match kind {
+                Kind::HubStatus => rows.push(row("hub", NodeVersion::of_hub(name, &status["spec"]))),
+                _ => rows.extend(NodeVersion::of_site(name, &status["status"]).map(|node| row("edge", node))),
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn table(nodes: &[NodeRow]) -> String {
+    let header = ["NAME", "ROLE", "VERSION", "LACKS"].map(str::to_owned).to_vec();
+    let rows = nodes.iter().map(|node| {
+        let lacks = if node.lacks.is_empty() { "<none>".to_owned() } else { node.lacks.join(",") };
+        vec![node.name.clone(), node.role.to_owned(), node.version.clone(), lacks]
+    });
+    format!("\n{}", align(&[header].into_iter().chain(rows).collect::<Vec<_>>()))
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use driftless_core::capability::Capability;
 use driftless_core::event::ChainId;
 use driftless_core::event::pack::Pack;
 use driftless_core::event::version_vector::Vector;
@@ -287,7 +288,7 @@ fn send_parts(
 /// Returns whether the peer has been sent all configuration that the two share, and none of it is provisional here.
 fn has_sent_all(session: &mut Session, node: &ThisNode, replica: &Replica) -> bool {
     let is_unsent = session.is_comparing() || session.root_differs || session.queue.has_configuration();
-    if is_unsent || !session.knows_watermarks() || (session.is_hub() && !node.is_hub()) {
+    if is_unsent || !session.supports(Capability::CompleteStates) || (session.is_hub() && !node.is_hub()) {
         return false;
     }
     let scopes = &session.scopes;

@@ -130,7 +130,7 @@ fn hand_over(world: &mut Table, from: usize, to: usize) {
 #[test]
 fn interest_that_changes_on_both_sides_at_any_time_is_followed() {
     const SCOPES: [&str; 4] = ["catalog/acme/a", "catalog/acme/b", "catalog/acme/c", "profiles/acme"];
-    for seed in 0..400u64 {
+    for seed in 0..u64::from(testing::cases(400)) {
         let mut world = Table::set();
         let hub = world.hub("hub-eu", HUB_EU, 1);
         let nodes = [STORE_1, STORE_2].map(|key| world.edge("store-1", key, 1));

@@ -87,6 +87,7 @@ fn is_configuration(scope: &Scope) -> bool {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn an_empty_edge_joins_for_little_more_than_its_documents() {
     for group in [1, 64] {
         let mut join = Join::new(group);
@@ -104,6 +105,7 @@ fn an_empty_edge_joins_for_little_more_than_its_documents() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn configuration_comes_first_and_a_change_overtakes_the_catalog() {
     let mut join = Join::new(16);
     join.star.connect(EDGE, SLOW, LATENCY_MS);
@@ -128,6 +130,7 @@ fn configuration_comes_first_and_a_change_overtakes_the_catalog() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_transfer_goes_on_where_the_link_broke() {
     let mut join = Join::new(16);
     for _ in 0..4 {

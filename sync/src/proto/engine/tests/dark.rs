@@ -161,6 +161,7 @@ fn newest_machines(year: &Year) {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_site_that_was_dark_for_a_year_brings_its_writes_once_through_whichever_hub() {
     for through in [0, 1] {
         let mut year = Year::passed();
@@ -178,6 +179,7 @@ fn a_site_that_was_dark_for_a_year_brings_its_writes_once_through_whichever_hub(
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_once() {
     let mut year = Year::passed();
     let written = year.of_machines(year.edge);
@@ -215,6 +217,7 @@ fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_onc
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_site_with_a_rolled_back_disk_gets_its_events_back_and_every_conflict_is_listed() {
     let mut year = Year::passed();
     let image = year.image.fork();

@@ -74,6 +74,7 @@ fn pester(star: &mut Star, round: usize) {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn a_slow_a_stuck_and_a_hostile_peer_change_nothing_for_the_others() {
     let (calm, star) = busy(Odd::Absent);
     for edge in (1..=EDGES).filter(|edge| *edge != ODD) {

@@ -105,6 +105,7 @@ fn assert_converged(world: &mut Table) {
 /// Not only their mean. How items fall into cells is chance: one scope is found by whatever cells there
 /// are, and of several a few in a hundred need more cells than that.
 #[test]
+#[ignore = "second tier: large"]
 fn single_small_searches_keep_to_120_bytes_a_scope() {
     let mut world = twins(&disk(1_000));
     let mut value = 1;
@@ -134,6 +135,7 @@ fn single_small_searches_keep_to_120_bytes_a_scope() {
 /// The mean over a few searches each. Where one hub is ahead that is all there is besides the events; where both are,
 /// they exchange vectors as well.
 #[test]
+#[ignore = "second tier: large"]
 fn hubs_find_the_scopes_that_differ_for_120_bytes_each() {
     let disk = disk(10_000);
     for (ahead, vector_bytes) in [([true, false], 0), ([false, true], 30), ([true, true], 370)] {
@@ -195,6 +197,7 @@ fn a_greeting_does_not_look_at_all_scopes() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn very_many_differences_are_listed_page_by_page() {
     let mut world = twins(&disk(4_200));
     change(&mut world, EU, (0..4_200).filter(|n| n % 3 != 0));
@@ -216,6 +219,7 @@ fn very_many_differences_are_listed_page_by_page() {
 }
 
 #[test]
+#[ignore = "second tier: large"]
 fn an_empty_hub_gets_everything_from_a_full_one() {
     for (full, empty) in [(EU, US), (US, EU)] {
         let mut world = twins(&disk(4_000));
@@ -232,7 +236,7 @@ fn an_empty_hub_gets_everything_from_a_full_one() {
 fn hubs_that_go_on_working_meanwhile_agree() {
     // Of the larger one, more differ than are compared at a time.
     let disks = [60, 300].map(|sites| (sites, disk(sites)));
-    for seed in 0..80u64 {
+    for seed in 0..u64::from(driftless_core::testing::cases(80)) {
         let (sites, disk) = &disks[seed as usize % 4 / 3];
         let mut world = twins(disk);
         change(&mut world, EU, (0..*sites).filter(|n| (n * 7 + seed as usize).is_multiple_of(3)));

@@ -105,7 +105,7 @@ fn fewer_of_ours_than_of_theirs_tell_nothing() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(driftless_core::testing::cases(64)))]
 
     /// Whatever two sets are, enough cells give exactly what they do not share.
     #[test]

@@ -3,6 +3,7 @@
 //! All nodes run this engine. The link makes it look like another release: it rewrites the greeting, and hides the
 //! frames that the first release does not know.
 
+use driftless_core::capability::Capabilities;
 use driftless_core::event::SCHEMA_VERSION;
 use driftless_core::name::Kind;
 use driftless_core::replica::{ChangeRequest, MergeError, Write};
@@ -98,10 +99,8 @@ pub(crate) fn as_understood(bytes: Vec<u8>, [sender, receiver]: [Release; 2]) ->
         Ok((number, Frame::Hello(hello))) => {
             let schema = if sender == Release::Later { (1, SCHEMA_VERSION + 1) } else { hello.schema };
             let knows_entries = sender != Release::First;
-            frame::encode(
-                number,
-                &Frame::Hello(Hello { schema, knows_entries, knows_watermarks: !has_first, ..hello }),
-            )
+            let capabilities = if has_first { Capabilities::NONE } else { hello.capabilities };
+            frame::encode(number, &Frame::Hello(Hello { schema, knows_entries, capabilities, ..hello }))
         }
         Ok((number, Frame::Behind(_))) if has_first => frame::encode(number, &UNKNOWN),
         _ => bytes,

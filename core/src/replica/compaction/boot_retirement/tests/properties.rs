@@ -108,7 +108,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(96)))]
 
     #[test]
     fn nodes_that_exchanged_everything_are_the_same(steps in prop::collection::vec(step(), 1..60)) {

@@ -149,8 +149,10 @@ impl<'a> Sender<'a> {
                 .path(resource, name)
                 .with_parameter(self.job.max_sites)
                 .with_some("fieldManager", manager)
+                // Profiles come before their sites, and many files of Hiera are for sites that come later.
+                .with("ignoreWarning", "NothingMatched")
         };
-        // Profiles come before their sites, and many files of Hiera are for sites that come later.
+        // Hubs before 0.3.0 ignore that parameter, and send this text.
         let is_told = |warning: &str| !warning.contains("its selector matches no site");
         let send = async |method, path: &Query, media_type, body: &Value| {
             let answer = session

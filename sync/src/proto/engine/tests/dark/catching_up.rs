@@ -1,5 +1,6 @@
 //! What a site may apply while a backlog arrives.
 
+use driftless_core::capability::Capabilities;
 use driftless_core::name::Document;
 use driftless_core::replica::{ChangeRequest, ReplicaView, Write};
 use serde_json::Value;
@@ -230,7 +231,7 @@ fn step(world: &mut Table, is_old: bool) -> bool {
     if let Some((_, Input::Frame { bytes, .. })) = world.waiting.front_mut().filter(|_| is_old)
         && let Ok((number, Frame::Hello(hello))) = frame::decode(bytes)
     {
-        *bytes = frame::encode(number, &Frame::Hello(Hello { knows_watermarks: false, ..hello }));
+        *bytes = frame::encode(number, &Frame::Hello(Hello { capabilities: Capabilities::NONE, ..hello }));
     }
     world.step()
 }

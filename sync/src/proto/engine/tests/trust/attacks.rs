@@ -3,6 +3,7 @@
 //! Whatever it was, the hub shows what it showed before, and another site gets its news as if nothing had
 //! happened. Attacks on the events themselves are in core's `replica::tests::attacks`.
 
+use driftless_core::capability::Capabilities;
 use driftless_core::event::ChainId;
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::{Author, Boot, EventId};
@@ -100,7 +101,7 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
             holdings: Holdings::Scopes(vec![Held::default(); stage.world.nodes.len()]),
             knows_entries: true,
             offers_blobs: false,
-            knows_watermarks: true,
+            capabilities: Capabilities::CURRENT,
         })]
     }),
     ("speaks as if it were a hub, of presence", Ends("out of turn"), |_| {

@@ -1,12 +1,16 @@
 //! Long runs of the simulator.
 //!
 //! `DRIFTLESS_SEEDS` sets the number of seeds for each scenario, and `DRIFTLESS_SEED` repeats one. `DRIFTLESS_SITES`
-//! sets the size of the large fleet. `tests/seeds.txt` lists seeds that once found a fault. They run every time.
+//! sets the size of the large fleet. `tests/seeds.txt` lists seeds that once found a fault. They run every time
+//! in the second tier, whose numbers the constants below are. The first tier runs one seed of each scenario.
+#![cfg(feature = "sim")]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use driftless_core::testing::is_second_tier;
 use driftless_sync::sim::{Churn, Failure, Report, Scenario, run, run_with_churn};
 
 /// The default number of seeds for each scenario.
@@ -20,6 +24,7 @@ const SEEDS_WITH_A_STOLEN_KEY: u64 = 20;
 const SEEDS_WITH_CHURN: u64 = 300;
 /// The default number of sites in the large fleet.
 const SITES: u64 = 2_000;
+const FIRST_TIER_SITES: u64 = 50;
 
 type Outcome = Result<Report, Failure>;
 
@@ -50,9 +55,8 @@ fn failing_disks() {
     }
     let told: Vec<String> = met.iter().map(|(fault, count)| format!("{count} {fault}")).collect();
     eprintln!("{} runs: {}", reports.len(), told.join(", "));
-    let is_one = from_environment("DRIFTLESS_SEED").is_some();
     let missed = met.iter().find(|(_, count)| **count == 0);
-    assert!(is_one || missed.is_none(), "no run met {missed:?}");
+    assert!(is_one_seed() || missed.is_none(), "no run met {missed:?}");
 }
 
 #[test]
@@ -83,12 +87,13 @@ fn churn() {
         "events of a newer schema",
     ];
     let missed = kinds.into_iter().find(|kind| !met.contains_key(kind));
-    assert!(from_environment("DRIFTLESS_SEED").is_some() || missed.is_none(), "no run met {missed:?}");
+    assert!(is_one_seed() || missed.is_none(), "no run met {missed:?}");
 }
 
 #[test]
 fn large() {
-    let sites = from_environment("DRIFTLESS_SITES").unwrap_or(SITES) as usize;
+    let default = if is_second_tier() { SITES } else { FIRST_TIER_SITES };
+    let sites = from_environment("DRIFTLESS_SITES").unwrap_or(default) as usize;
     let seed = from_environment("DRIFTLESS_SEED").unwrap_or(1);
     let report = run(&Scenario::large(sites), seed).unwrap_or_else(|failure| panic!("{failure}"));
     assert_eq!(report.nodes, sites + 2);
@@ -102,6 +107,7 @@ fn each_seed(scenario: &Scenario, seeds: u64) -> Vec<Report> {
 fn each_run(name: &str, seeds: u64, run: impl Fn(u64) -> Outcome + Sync) -> Vec<Report> {
     let seeds: Vec<u64> = match from_environment("DRIFTLESS_SEED") {
         Some(seed) => vec![seed],
+        None if is_one_seed() => vec![0],
         None => {
             let count = from_environment("DRIFTLESS_SEEDS").unwrap_or(seeds);
             remembered(name).chain(0..count).collect()
@@ -139,10 +145,18 @@ fn run_all(seeds: &[u64], run: impl Fn(u64) -> Outcome + Sync) -> Vec<Outcome> {
 /// Returns the seeds of a scenario in `tests/seeds.txt`. Each line has the scenario, the seed and the fault that it
 /// found.
 fn remembered(scenario: &str) -> impl Iterator<Item = u64> {
-    include_str!("../seeds.txt").lines().filter(|line| !line.starts_with('#')).filter_map(move |line| {
-        let mut words = line.split_whitespace();
-        (words.next()? == scenario).then(|| words.next()?.parse().ok())?
-    })
+    include_str!("../../tests/seeds.txt").lines().filter(|line| !line.starts_with('#')).filter_map(
+        move |line| {
+            let mut words = line.split_whitespace();
+            (words.next()? == scenario).then(|| words.next()?.parse().ok())?
+        },
+    )
+}
+
+/// Returns whether each scenario runs only once, which cannot meet every kind of fault.
+fn is_one_seed() -> bool {
+    from_environment("DRIFTLESS_SEED").is_some()
+        || !(is_second_tier() || from_environment("DRIFTLESS_SEEDS").is_some())
 }
 
 fn from_environment(name: &str) -> Option<u64> {
