@@ -244,6 +244,6 @@ async fn objects_reach_no_site_of_the_first_release() {
     let exception = json!({"metadata": {"name": "old-2.more"}, "spec": {"objects": objects, "reason": "r", "permanent": true}});
     assert!(
         message(rig.post(&PROFILES.replace("profiles", "overrides"), &exception).await)
-            .contains("would reach old-2,")
+            .contains("cannot resolve it: old-2 (0.1.0) lacks")
     );
 }

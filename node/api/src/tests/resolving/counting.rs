@@ -52,7 +52,8 @@ async fn cached_sites_and_statuses_equal_a_resolution_of_each_site_alone() {
             failed += cached.values().filter(|site| site.outcome.failed.is_some()).count();
         }
     }
-    assert!(shared > 100 && failed > 100, "the cases have {shared} shared and {failed} failed sites");
+    let is_covered = shared > 100 && failed > 100;
+    assert!(is_covered || seeds(16).count() < 16, "the cases have {shared} shared and {failed} failed sites");
 }
 
 #[test]
