@@ -79,7 +79,7 @@ impl Enrolment {
                 Kind::Machine | Kind::SiteStatus | Kind::DriftReport => false,
                 Kind::Override => !document.is_local_override(),
                 Kind::Profile | Kind::Rollout | Kind::Site | Kind::Member => true,
-                Kind::App | Kind::Release | Kind::Entry => true,
+                Kind::App | Kind::Release | Kind::Entry | Kind::ContentQuota => true,
             },
             Self::Site { namespace, site, .. } => {
                 // The programs of a site share one collection, which has the site's name.

@@ -13,7 +13,7 @@ use std::fmt;
 pub enum Capability {
     /// Exchanges watermarks, and applies only complete states. Since 0.3.0.
     CompleteStates = 0,
-    /// Enforces the content quotas of namespaces, if it is a hub. Since 0.3.0.
+    /// Replicates and enforces `ContentQuota` resources, if it is a hub. Since 0.3.0.
     ContentQuotas = 1,
     /// Takes part in rollouts, and reports health. Since 0.2.0.
     Rollouts = 2,

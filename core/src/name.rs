@@ -40,11 +40,13 @@ pub enum Kind {
     Release = 31,
     /// A value of a program that embeds a store. Releases before this kind take it for an error.
     Entry = 40,
+    /// The bytes of content that a namespace may store at each hub. Only hubs since 0.3.0 receive it.
+    ContentQuota = 50,
 }
 
 impl Kind {
     /// Every kind of a fleet's documents, in code order. [`Kind::Entry`] is none of them.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Hub,
         Self::HubStatus,
         Self::Revocation,
@@ -59,6 +61,7 @@ impl Kind {
         Self::DriftReport,
         Self::App,
         Self::Release,
+        Self::ContentQuota,
     ];
 
     /// Returns the kind with this number in the encoding of events.
@@ -84,6 +87,7 @@ impl Kind {
             Self::App => "App",
             Self::Release => "Release",
             Self::Entry => "Entry",
+            Self::ContentQuota => "ContentQuota",
         }
     }
 
@@ -222,6 +226,7 @@ impl Document {
         match (self.kind, self.owner()) {
             (Kind::Hub | Kind::HubStatus | Kind::Revocation | Kind::Setting, _) => Scope::fleet(),
             (Kind::Profile | Kind::Rollout, _) | (Kind::Override, None) => Scope::profiles(namespace),
+            (Kind::ContentQuota, _) => Scope::quotas(namespace),
             (Kind::App | Kind::Release, Some(app)) => Scope::catalog(namespace, app),
             (Kind::Entry, Some(collection)) => Scope::entries(namespace, collection),
             (_, Some(site)) => Scope::site(namespace, site),
@@ -296,6 +301,7 @@ mod tests {
         assert_eq!(scope_of(Kind::Machine, "store-17.pos.1"), "sites/acme/store-17");
         assert_eq!(scope_of(Kind::Release, "pos.2.3.1"), "catalog/acme/pos");
         assert_eq!(Document::new(Kind::Hub, "", "hub-eu-1").unwrap().scope(), Scope::fleet());
+        assert_eq!(scope_of(Kind::ContentQuota, "default"), "quotas/acme");
         assert_eq!(scope_of(Kind::Entry, "tills/Köln/17.b"), "entries/acme/tills");
     }
 

@@ -140,6 +140,43 @@ fn nothing_is_left_to_do_and_nothing_is_unbounded() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// Messages may be reworded in any release, so code acts on codes and types. This finds searches for a literal phrase.
+#[test]
+fn no_code_matches_the_text_of_a_message() {
+    let foreign_or_legacy = [
+        "-----BEGIN PUBLIC KEY-----",
+        "-----END PUBLIC KEY-----",
+        "Max open files",
+        // Kubernetes has no reason that tells a missing kind from a missing object.
+        "could not find the requested resource",
+        // Hubs before 0.3.0.
+        "its selector matches no site",
+    ];
+    let mut found = vec![];
+    for file in sources().into_iter().filter(|file| !relative(file).to_string_lossy().contains("test")) {
+        let text = read(&file);
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        for call in [
+            ".contains(",
+            ".starts_with(",
+            ".ends_with(",
+            ".strip_prefix(",
+            ".strip_suffix(",
+            ".find(",
+            "== ",
+        ] {
+            let literals = code
+                .split(call)
+                .skip(1)
+                .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
+            let phrases = literals
+                .filter(|text| text.split_whitespace().count() > 2 && !foreign_or_legacy.contains(text));
+            found.extend(phrases.map(|phrase| format!("{}: {phrase}", relative(&file).display())));
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
 #[test]
 fn links_in_documents_lead_somewhere() {
     let mut documents = vec![root().join("README.md")];

@@ -11,8 +11,8 @@ use super::{NameError, clip, is_label};
 /// A set of documents that nodes hold, send and drop as a whole.
 ///
 /// Scopes are the keys of nearly every table. Cloning one copies a handle, and comparing two compares two
-/// numbers. Scopes sort in the order of synchronisation: the fleet, then profiles, sites, catalog and entries. Within
-/// one of these groups they sort by a hash of the name, which is equal on every node.
+/// numbers. Scopes sort in the order of synchronisation: the fleet, then profiles, sites, catalog, entries and quotas.
+/// Within one of these groups they sort by a hash of the name, which is equal on every node.
 #[derive(Clone)]
 pub struct Scope {
     rank: Rank,
@@ -53,6 +53,11 @@ pub enum ScopeKind<'a> {
         /// The collection.
         collection: &'a str,
     },
+    /// The content quota of a namespace, which only hubs hold.
+    Quotas {
+        /// The namespace.
+        namespace: &'a str,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +67,7 @@ enum Rank {
     Site,
     Catalog,
     Entries,
+    Quotas,
 }
 
 impl Rank {
@@ -72,6 +78,7 @@ impl Rank {
             Self::Site => "sites/",
             Self::Catalog => "catalog/",
             Self::Entries => "entries/",
+            Self::Quotas => "quotas/",
         }
     }
 }
@@ -103,6 +110,11 @@ impl Scope {
         Self::new(Rank::Entries, namespace, Some(collection))
     }
 
+    /// Returns the scope of a namespace's content quota.
+    pub fn quotas(namespace: &str) -> Self {
+        Self::new(Rank::Quotas, namespace, None)
+    }
+
     fn new(rank: Rank, namespace: &str, owner: Option<&str>) -> Self {
         let prefix = rank.prefix();
         let text: Arc<str> = match owner {
@@ -124,6 +136,7 @@ impl Scope {
             Rank::Site => ScopeKind::Site { namespace, site: owner() },
             Rank::Catalog => ScopeKind::Catalog { namespace, app: owner() },
             Rank::Entries => ScopeKind::Entries { namespace, collection: owner() },
+            Rank::Quotas => ScopeKind::Quotas { namespace },
         }
     }
 
@@ -134,7 +147,8 @@ impl Scope {
             ScopeKind::Profiles { namespace }
             | ScopeKind::Site { namespace, .. }
             | ScopeKind::Catalog { namespace, .. }
-            | ScopeKind::Entries { namespace, .. } => Some(namespace),
+            | ScopeKind::Entries { namespace, .. }
+            | ScopeKind::Quotas { namespace } => Some(namespace),
         }
     }
 
@@ -143,13 +157,16 @@ impl Scope {
         let owner = match self.kind() {
             ScopeKind::Site { namespace, site } => Some((namespace, site)),
             ScopeKind::Entries { namespace, collection } => Some((namespace, collection)),
-            ScopeKind::Fleet | ScopeKind::Profiles { .. } | ScopeKind::Catalog { .. } => None,
+            ScopeKind::Fleet
+            | ScopeKind::Profiles { .. }
+            | ScopeKind::Catalog { .. }
+            | ScopeKind::Quotas { .. } => None,
         };
         owner == Some((namespace, site))
     }
 
-    /// Returns the scope as text: `fleet`, `profiles/<ns>`, `sites/<ns>/<site>`, `catalog/<ns>/<app>` or
-    /// `entries/<ns>/<collection>`.
+    /// Returns the scope as text: `fleet`, `profiles/<ns>`, `sites/<ns>/<site>`, `catalog/<ns>/<app>`,
+    /// `entries/<ns>/<collection>` or `quotas/<ns>`.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -221,6 +238,7 @@ impl FromStr for Scope {
             ["sites", namespace, site] if named => Ok(Self::site(namespace, site)),
             ["catalog", namespace, app] if named => Ok(Self::catalog(namespace, app)),
             ["entries", namespace, collection] if named => Ok(Self::entries(namespace, collection)),
+            ["quotas", namespace] if named => Ok(Self::quotas(namespace)),
             _ => Err(NameError::Scope(clip(text))),
         }
     }
@@ -235,9 +253,14 @@ mod tests {
 
     #[test]
     fn scopes_round_trip_as_text() {
-        for text in
-            ["fleet", "profiles/acme", "sites/acme/store-17", "catalog/acme/pos", "entries/acme/tills"]
-        {
+        for text in [
+            "fleet",
+            "profiles/acme",
+            "sites/acme/store-17",
+            "catalog/acme/pos",
+            "entries/acme/tills",
+            "quotas/acme",
+        ] {
             assert_eq!(text.parse::<Scope>().unwrap().to_string(), text);
         }
         for text in ["", "fleet/x", "sites/acme", "profiles/", "sites/acme/../x", "catalog/a/b/c"] {

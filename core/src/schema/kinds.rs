@@ -122,6 +122,15 @@ const KINDS: &[Kind] = &[
         fields: &resource(required("spec", Fields(RELEASE), "One version, immutable.")),
         name_rule: |name| check_owned_name(name, "app"),
     },
+    Kind {
+        kind: "ContentQuota",
+        plural: "contentquotas",
+        singular: "contentquota",
+        short_names: &["quota"],
+        collection: "catalog",
+        fields: &resource(required("spec", Fields(CONTENT_QUOTA), "The quota of the namespace.")),
+        name_rule: check_quota_name,
+    },
 ];
 
 const fn resource(spec: Field) -> [Field; 5] {
@@ -323,6 +332,12 @@ const RELEASE: &[Field] = &[
     field("type", Word(&["application", "library"]), "The type of a chart. Helm installs no library."),
 ];
 
+const CONTENT_QUOTA: &[Field] = &[required(
+    "limit",
+    Checked(check_not_blank),
+    "The content that the namespace may store at each hub, such as 500MB or 20GiB.",
+)];
+
 const ARTIFACT: &[Field] = &[
     required("mediaType", Text, "The OCI media type."),
     required("digest", Checked(check_digest), "sha256:<64 hex digits>."),
@@ -431,6 +446,10 @@ const DRIFT: &[Field] = &[
     field("past", List(&Open), "The last differences that ended, each with its outcome."),
     field("ignore", Paths, "Paths that are not compared."),
 ];
+
+fn check_quota_name(name: &str) -> Result<(), String> {
+    if name == "default" { Ok(()) } else { Err("must be \"default\": a namespace has one quota".into()) }
+}
 
 fn check_variable_name(name: &str) -> Result<(), String> {
     let mut bytes = name.bytes();

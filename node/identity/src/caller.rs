@@ -208,9 +208,18 @@ impl Caller {
 
     /// Checks that the caller may write this document at this node. The error gives the reason.
     pub fn may_write_document(&self, local: &Local, document: &Document) -> Result<(), String> {
-        self.may(Right::Write, Some(document.namespace()).filter(|namespace| !namespace.is_empty()))?;
-        self.is_at_home(local)?;
+        self.may_write_kind(local, document.kind(), document.namespace())?;
         local.may_write(document)
+    }
+
+    /// Checks that the caller's roles let it write a kind in a namespace at this node. The error gives the reason.
+    pub fn may_write_kind(&self, local: &Local, kind: Kind, namespace: &str) -> Result<(), String> {
+        if kind == Kind::ContentQuota {
+            // Tenants must not raise their own quota.
+            self.may(Right::Write, None)
+                .map_err(|why| format!("{why}: a quota takes a role for the whole fleet"))?;
+        }
+        self.may_at_home(local, Right::Write, Some(namespace).filter(|namespace| !namespace.is_empty()))
     }
 
     /// Checks that the caller does not belong to another site. Callers of a site write only at that site's

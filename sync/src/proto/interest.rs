@@ -80,6 +80,7 @@ impl PeerKind {
                 tenant == namespace
             }
             ScopeKind::Site { .. } | ScopeKind::Entries { .. } => scope.belongs_to(namespace, site),
+            ScopeKind::Quotas { .. } => false,
         }
     }
 
@@ -147,7 +148,7 @@ pub enum Class {
     Control,
     /// The fleet's authority, hubs, revocations.
     Fleet,
-    /// Profiles.
+    /// Profiles and quotas.
     Profiles,
     /// One site.
     Site,
@@ -159,7 +160,7 @@ impl From<&Scope> for Class {
     fn from(scope: &Scope) -> Self {
         match scope.kind() {
             ScopeKind::Fleet => Self::Fleet,
-            ScopeKind::Profiles { .. } => Self::Profiles,
+            ScopeKind::Profiles { .. } | ScopeKind::Quotas { .. } => Self::Profiles,
             ScopeKind::Site { .. } => Self::Site,
             ScopeKind::Catalog { .. } | ScopeKind::Entries { .. } => Self::Catalog,
         }

@@ -174,7 +174,11 @@ impl Session {
 
     /// Tells whether the peer's release knows scopes of this type. The peer hears nothing of others.
     pub(crate) fn knows(&self, scope: &Scope) -> bool {
-        !matches!(scope.kind(), ScopeKind::Entries { .. }) || self.supports(Capability::Entries)
+        match scope.kind() {
+            ScopeKind::Entries { .. } => self.supports(Capability::Entries),
+            ScopeKind::Quotas { .. } => self.supports(Capability::ContentQuotas),
+            _ => true,
+        }
     }
 
     /// Returns whether the peer has a capability; false until its handshake has arrived.

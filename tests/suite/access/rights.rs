@@ -172,6 +172,7 @@ async fn check_kind(person: &Person, plural: &str, verb: &str) -> Option<String>
     let expected = if is_read {
         person.holds("viewer", namespace)
     } else {
+        let namespace = namespace.filter(|_| plural != "contentquotas");
         is_written && !person.is_away && person.holds("operator", namespace)
     };
     let name = match served.kind.name() {

@@ -172,3 +172,27 @@ fn a_table_is_sorted_by_any_field() {
     let names: Vec<&str> = table.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, ["store-02", "store-01"]);
 }
+
+#[test]
+fn a_hub_shows_its_commit_and_the_version_of_each_node() {
+    let mut fleet = Fleet::new();
+    fleet.edge("hub-eu", "store-1");
+    let (release, commit) =
+        (env!("CARGO_PKG_VERSION"), |build: &serde_json::Value| build["gitCommit"].clone());
+    let expected = serde_json::json!([
+        {"role": "hub", "name": "hub-eu", "version": release, "lacks": []},
+        {"role": "edge", "name": "store-1", "version": release, "lacks": []},
+    ]);
+    crate::rig::until("the edge has reported", || {
+        fleet.json("hub-eu", &["version", "--nodes"])["nodes"] == expected
+    });
+    for table in [&["get", "sites", "-o", "wide"][..], &["get", "hubstatuses"]] {
+        crate::rig::until("the table has the version", || {
+            fleet.cli("hub-eu", table).ok().stdout.contains(release)
+        });
+    }
+    let versions = fleet.json("hub-eu", &["version"]);
+    assert_eq!(commit(&versions["serverVersion"]), commit(&versions["clientVersion"]));
+    let is_checkout = std::path::Path::new("../.git").exists();
+    assert!(!is_checkout || commit(&versions["clientVersion"]).as_str().unwrap().len() == 40, "{versions}");
+}

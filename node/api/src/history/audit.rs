@@ -189,9 +189,7 @@ async fn items(
 fn namespaces(scopes: &[Scope], only: Option<&str>) -> BTreeSet<String> {
     let profiles = scopes.iter().filter_map(|scope| match scope.kind() {
         ScopeKind::Profiles { namespace } => Some(namespace),
-        ScopeKind::Fleet | ScopeKind::Site { .. } | ScopeKind::Catalog { .. } | ScopeKind::Entries { .. } => {
-            None
-        }
+        _ => None,
     });
     profiles.filter(|namespace| only.is_none_or(|only| only == *namespace)).map(str::to_owned).collect()
 }
@@ -281,11 +279,19 @@ impl Filter {
                 is_ours(namespace)
                     && self.site.as_ref().is_none_or(|wanted| wanted == site)
                     && self.kind.is_none_or(|kind| {
-                        !matches!(kind, Kind::Profile | Kind::Rollout | Kind::App | Kind::Release)
+                        !matches!(
+                            kind,
+                            Kind::Profile | Kind::Rollout | Kind::App | Kind::Release | Kind::ContentQuota
+                        )
                     })
             }
             ScopeKind::Catalog { namespace, .. } => {
                 is_ours(namespace) && self.kind.is_none_or(|kind| matches!(kind, Kind::App | Kind::Release))
+            }
+            ScopeKind::Quotas { namespace } => {
+                is_ours(namespace)
+                    && !self.asks_for_sites()
+                    && self.kind.is_none_or(|kind| kind == Kind::ContentQuota)
             }
         }
     }

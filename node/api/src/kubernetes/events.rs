@@ -41,7 +41,7 @@ const WATCH_MAX: Duration = Duration::from_secs(3_600);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Kinds that a list without the name of a resource covers. Nodes write the others all day.
-const KINDS: [Kind; 8] = [
+const KINDS: [Kind; 9] = [
     Kind::Hub,
     Kind::Revocation,
     Kind::Profile,
@@ -50,6 +50,7 @@ const KINDS: [Kind; 8] = [
     Kind::Site,
     Kind::App,
     Kind::Release,
+    Kind::ContentQuota,
 ];
 
 /// Fields by which Kubernetes selects events.

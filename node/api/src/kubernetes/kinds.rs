@@ -171,6 +171,15 @@ pub const SERVED: &[Served] = &[
         about: "Release is one immutable version of an application.",
     },
     Served {
+        kind: Kind::ContentQuota,
+        plural: "contentquotas",
+        singular: "contentquota",
+        short: &["quota"],
+        in_all: false,
+        writable: true,
+        about: "ContentQuota limits the content that a namespace stores at each hub. Its name is default.",
+    },
+    Served {
         kind: Kind::Member,
         plural: "members",
         singular: "member",

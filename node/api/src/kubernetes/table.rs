@@ -145,6 +145,7 @@ fn columns(kind: Kind) -> Vec<Column> {
         Kind::HubStatus => {
             vec![NAME, AGE, text("Version", |hub, _| json!(NodeVersion::of_hub("", &hub["spec"]).version))]
         }
+        Kind::ContentQuota => vec![NAME, text("Limit", |quota, _| at(quota, "/spec/limit")), AGE],
         Kind::SiteStatus | Kind::Setting | Kind::Entry => vec![NAME, AGE],
     }
 }

@@ -360,7 +360,7 @@ async fn count(
 fn concerns(scope: &Scope, site: &(String, String), wants: bool) -> bool {
     match scope.kind() {
         ScopeKind::Fleet => true,
-        ScopeKind::Entries { .. } => false,
+        ScopeKind::Entries { .. } | ScopeKind::Quotas { .. } => false,
         ScopeKind::Profiles { namespace } => namespace == site.0,
         ScopeKind::Site { namespace, site: own } => namespace == site.0 && own == site.1,
         ScopeKind::Catalog { namespace, .. } => namespace == site.0 && wants,

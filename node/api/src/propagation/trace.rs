@@ -361,6 +361,7 @@ fn concerned(held: &Held, scope: &Scope, only: Option<(String, String)>) -> Conc
     let namespace = only.as_ref().map(|(namespace, _)| namespace.as_str()).or_else(|| scope.namespace());
     let mut sites = held.names(Kind::Site, namespace, &any);
     let site = match (&only, scope.kind()) {
+        (_, ScopeKind::Quotas { .. }) => return Concerned { sites: vec![], enrolled: BTreeSet::new() },
         (Some((_, site)), _) => Some(site.as_str()),
         (None, ScopeKind::Site { site, .. }) => Some(site),
         (

@@ -2,6 +2,7 @@
 
 mod damage;
 mod events;
+mod quotas;
 mod serving;
 
 use http_body_util::BodyExt as _;

@@ -247,3 +247,14 @@ async fn objects_reach_no_site_of_the_first_release() {
             .contains("cannot resolve it: old-2 (0.1.0) lacks")
     );
 }
+
+#[tokio::test]
+async fn a_client_turns_a_warning_off_by_its_code() {
+    let rig = Rig::hub();
+    rig.create("sites", &json!({"metadata": {"name": "depot"}})).await;
+    for (query, warnings) in [("", 1), ("&ignoreWarning=NothingMatched", 0)] {
+        let answer = rig.post(&format!("{PROFILES}?dryRun=All{query}"), &store_base()).await;
+        assert_eq!(answer.status, StatusCode::CREATED, "{}", answer.text);
+        assert_eq!(answer.headers.get_all(header::WARNING).iter().count(), warnings, "{:?}", answer.headers);
+    }
+}

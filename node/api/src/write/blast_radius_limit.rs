@@ -174,7 +174,6 @@ fn planned(api: &Api, held: &Held, request: WriteRequest) -> Result<(Plan, Vec<S
     let mut warnings = plan.warnings().to_vec();
     if api.local().site.is_none() {
         warnings.extend(warnings::of_provisional(held, plan.document()).map_err(StatusError::internal)?);
-        warnings.extend(warnings::of_quota(held, plan.document()).map_err(StatusError::internal)?);
     }
     if let Some(resource) = plan.resource() {
         let of_variables = warnings::of_variables(api, held, plan.document(), resource);

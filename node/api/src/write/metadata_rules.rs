@@ -1,11 +1,10 @@
 //! Rules for metadata that clients write, as in Kubernetes.
 
-use driftless_core::name::{Document, Kind};
+use driftless_core::name::Document;
 use driftless_core::schema::names::check_annotation_key;
 use driftless_core::schema::validate_metadata;
 use driftless_fleet::desired::goal::{ADOPT, DELETE_CLAIMS, RECREATE, check_permit};
 use driftless_fleet::drift::{MODES, Rules};
-use driftless_fleet::hubs::content_quota::{self, QUOTA};
 use driftless_fleet::hubs::site_addresses::{self, ADDRESSES};
 use driftless_fleet::hubs::site_limit::{LIMIT, PERMIT};
 use driftless_fleet::window::{FETCH_WINDOW, TIME_ZONE, WINDOW, Windows, setting};
@@ -47,7 +46,6 @@ pub(super) fn check(document: &Document, live: Option<&Value>, resource: &Value)
     found.extend(of_annotations(&before["annotations"], &metadata["annotations"]));
     found.extend(of_finalizers(before, metadata));
     found.extend(of_settings(live, resource));
-    found.extend(of_quota(document, &before["annotations"], &metadata["annotations"]));
     let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
     if owners.filter(|owner| owner["controller"] == true).count() > 1 {
         found.push(cause("metadata.ownerReferences", "only one owner can have controller set to true"));
@@ -73,17 +71,6 @@ fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = C
             };
             Some(cause("metadata", format!("{key}: {}", why?)))
         })
-}
-
-/// Checks a changed content quota. In any other place it would be ignored.
-fn of_quota(document: &Document, before: &Value, after: &Value) -> Option<Cause> {
-    let text = after[QUOTA].as_str().filter(|text| before[QUOTA] != *text)?;
-    let why = if (document.kind(), document.namespace()) == (Kind::Profile, content_quota::NAMESPACE) {
-        content_quota::parse(text).err()?
-    } else {
-        "it has no effect here; an admin of the fleet sets a quota with `driftless catalog quota`".to_owned()
-    };
-    Some(cause("metadata.annotations", format!("{QUOTA}: {why}")))
 }
 
 fn cause(field: &str, message: impl Into<String>) -> Cause {

@@ -6,11 +6,14 @@
 use std::collections::BTreeSet;
 
 use driftless_content::release::{CHART, Release};
+use driftless_core::capability::Capability;
 use driftless_core::event::Batch;
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Precondition, View, Write};
 use driftless_fleet::held::Held;
+use driftless_fleet::hubs::capabilities::{lacking, other_hubs};
 use driftless_fleet::hubs::content::moved_tag;
+use driftless_fleet::hubs::content_quota;
 use driftless_fleet::rollout::{Rollout, Writer};
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
@@ -73,6 +76,7 @@ impl Plan {
             is_within_bounds: request.is_within_bounds,
         };
         plan.check_release(held)?;
+        plan.check_quota(held)?;
         plan.check_older_sites(api, held)?;
         plan.check_enforcement(api, held)?;
         Ok(plan)
@@ -222,6 +226,23 @@ impl Plan {
             }
         };
         if causes.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(&self.document), causes)) }
+    }
+
+    /// Refuses a quota that is no size, or that some hub could neither store nor enforce.
+    fn check_quota(&self, held: &Held) -> Result<(), StatusError> {
+        let Some(quota) = self.resource().filter(|_| self.document.kind() == Kind::ContentQuota) else {
+            return Ok(());
+        };
+        let older = lacking(other_hubs(held).map_err(StatusError::internal)?, Capability::ContentQuotas);
+        let message = match (content_quota::limit(quota), older) {
+            (Err(why), _) => why,
+            (Ok(_), Some(older)) => format!("not all hubs enforce quotas: {older}; upgrade first"),
+            (Ok(_), None) => return Ok(()),
+        };
+        Err(StatusError::invalid(
+            named(&self.document),
+            vec![Cause { field: "spec.limit".to_owned(), message }],
+        ))
     }
 
     fn check_older_sites(&self, api: &Api, held: &Held) -> Result<(), StatusError> {

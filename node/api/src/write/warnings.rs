@@ -2,13 +2,10 @@
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::unprotected;
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
-use driftless_fleet::hubs::capabilities::{lacking, other_hubs};
-use driftless_fleet::hubs::content_quota;
 use driftless_fleet::inputs::pin;
 use serde::Deserialize;
 use serde_json::Value;
@@ -137,17 +134,6 @@ pub(crate) fn of_provisional(held: &Held, document: &Document) -> Result<Option<
              does not"
         )
     }))
-}
-
-/// Returns a warning if a document holds a content quota that some hubs do not enforce.
-///
-/// A refusal would keep an operator from raising a quota for as long as an upgrade takes.
-pub(crate) fn of_quota(held: &Held, document: &Document) -> Result<Option<String>, StoreError> {
-    if document.namespace() != content_quota::NAMESPACE {
-        return Ok(None);
-    }
-    let older = lacking(other_hubs(held)?, Capability::ContentQuotas);
-    Ok(older.map(|older| format!("not all hubs enforce quotas: {older}")))
 }
 
 /// Adds warnings to an answer.

@@ -1,5 +1,7 @@
 //! Several namespaces in one store.
 
+use std::collections::BTreeSet;
+
 use driftless_core::testing::random::seeds;
 
 use super::*;
@@ -8,7 +10,7 @@ use crate::registry::{Key, Link, Name};
 
 const LIMIT: u64 = 200_000;
 
-/// The oracle is a second store, in which the neighbour does nothing.
+/// The oracle is a second store, in which the neighbour does nothing. Only deleted blobs may go earlier beside it.
 #[test]
 fn a_neighbour_changes_neither_what_a_namespace_stores_nor_which_pushes_succeed() {
     let mut refusals = [0; 2];
@@ -32,7 +34,11 @@ fn a_neighbour_changes_neither_what_a_namespace_stores_nor_which_pushes_succeed(
                 assert_eq!(beside_lab, alone, "seed {seed}, step {step}");
                 refusals[1] += usize::from(!alone);
             }
-            assert_eq!(shared.blobs_of("shop"), quiet.blobs_of("shop"), "seed {seed}, step {step}");
+            assert_eq!(
+                shared.undeleted_blobs_of("shop"),
+                quiet.undeleted_blobs_of("shop"),
+                "seed {seed}, step {step}"
+            );
             let on_disk: u64 =
                 ["lab", "shop"].iter().flat_map(|name| shared.blobs_of(name).into_values()).sum();
             assert!(on_disk <= LIMIT, "seed {seed}, step {step}");
@@ -113,13 +119,22 @@ struct Hub {
     content: Arc<Content>,
     claims: BTreeMap<BlobId, Claim>,
     uploads: Vec<Upload>,
+    /// Blobs that were deleted and not stored again.
+    deleted: BTreeSet<BlobId>,
 }
 
 impl Hub {
     fn new(quotas: &Quotas) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let content = open(dir.path(), LIMIT);
-        let mut hub = Self { dir, limit: LIMIT, content, claims: BTreeMap::new(), uploads: vec![] };
+        let mut hub = Self {
+            dir,
+            limit: LIMIT,
+            content,
+            claims: BTreeMap::new(),
+            uploads: vec![],
+            deleted: BTreeSet::new(),
+        };
         hub.restart(quotas, NOW_MS);
         hub
     }
@@ -160,6 +175,7 @@ impl Hub {
                 incoming.write(bytes)?;
                 incoming.finish(now_ms)?;
                 self.claims.insert(id.clone(), claim);
+                self.deleted.remove(id);
             }
             IMAGE..=UNFINISHED => {
                 let mut upload = blobs.upload(id.namespace())?;
@@ -170,15 +186,26 @@ impl Hub {
                     let stored = upload.finish(&id.digest.into(), now_ms)?;
                     let media_type = Some(MANIFEST.to_owned());
                     manifest(Some(Link { media_type, ..Link::to_blob(stored.into(), stored) }))?;
+                    self.deleted.remove(id);
                 }
             }
+            PIN if self.deleted.contains(id) => {}
             PIN => _ = self.claims.insert(id.clone(), Claim::Pinned),
             DELETE.. => {
                 self.claims.remove(id);
+                self.deleted.insert(id.clone());
                 manifest(None)?;
             }
         }
         Ok(())
+    }
+
+    fn undeleted_blobs_of(&self, namespace: &str) -> BTreeMap<String, u64> {
+        let mut blobs = self.blobs_of(namespace);
+        for id in self.deleted.iter().filter(|id| id.namespace() == namespace) {
+            blobs.remove(&id.digest.hex());
+        }
+        blobs
     }
 
     /// Returns the size of each finished blob on the disk, by file name.

@@ -461,7 +461,7 @@ fn can_matter(place: &Place, document: &Document) -> bool {
             let kind = matches!(document.kind(), Kind::Site | Kind::Override | Kind::SiteStatus);
             kind && namespace == place.namespace && site == place.site
         }
-        ScopeKind::Fleet | ScopeKind::Entries { .. } => false,
+        ScopeKind::Fleet | ScopeKind::Entries { .. } | ScopeKind::Quotas { .. } => false,
     }
 }
 

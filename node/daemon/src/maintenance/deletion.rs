@@ -21,7 +21,7 @@ const BEAT: Duration = Duration::from_secs(1);
 /// Maximum number of documents that one look reads, so that requests wait for a few milliseconds at most.
 const DOCUMENTS_PER_LOOK: usize = 256;
 /// Kinds that clients write, and that can therefore have finalizers.
-const KINDS: [Kind; 8] = [
+const KINDS: [Kind; 9] = [
     Kind::Profile,
     Kind::Override,
     Kind::Rollout,
@@ -30,6 +30,7 @@ const KINDS: [Kind; 8] = [
     Kind::DriftReport,
     Kind::App,
     Kind::Release,
+    Kind::ContentQuota,
 ];
 
 /// Watches the documents for as long as the hub runs.

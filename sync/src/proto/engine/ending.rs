@@ -1,5 +1,6 @@
 //! The end of sessions: who decides it, and which parts of the engine hear of it.
 
+use driftless_core::capability::Capability;
 use driftless_core::ids::Author;
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
@@ -38,7 +39,8 @@ impl Engine {
     /// its transport carries a close code, since a refusal sends no `Bye`.
     pub fn note_peer_close(&mut self, id: SessionId, code: u32, text: &str) {
         let Some(session) = self.sessions.get_mut(id) else { return };
-        session.is_cut_by_peer = code == Reason::Cut.code() || Reason::is_legacy_cut(text);
+        let is_older = !session.supports(Capability::CompleteStates);
+        session.is_cut_by_peer = code == Reason::Cut.code() || (is_older && Reason::is_legacy_cut(text));
     }
 
     /// Returns whether a peer has ended a session because this node's key is revoked, since the last call.

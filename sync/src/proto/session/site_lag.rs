@@ -61,9 +61,12 @@ impl Reports {
 }
 
 /// Gives the scope that stands for all sites that a change of `scope` may concern: fleet, profiles or one site.
+/// A quota concerns no site, and stands for itself.
 fn concerned(scope: &Scope) -> Scope {
     match scope.kind() {
-        ScopeKind::Fleet | ScopeKind::Profiles { .. } | ScopeKind::Site { .. } => scope.clone(),
+        ScopeKind::Fleet | ScopeKind::Profiles { .. } | ScopeKind::Site { .. } | ScopeKind::Quotas { .. } => {
+            scope.clone()
+        }
         ScopeKind::Catalog { namespace, .. } => Scope::profiles(namespace),
         ScopeKind::Entries { namespace, collection } => Scope::site(namespace, collection),
     }

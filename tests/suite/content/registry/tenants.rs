@@ -58,8 +58,19 @@ fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
     );
     as_tenant("catalog quota -n shop").refused(1, &["does not let it read"]);
     as_tenant("catalog quota 1GB -n default").refused(1, &["does not let it write"]);
-    run(&fleet, HUB, "annotate app/till -n shop driftless.dev/content-quota=1GB")
-        .refused(1, &["no effect here"]);
+    let manifest = |name: &str, limit: &str| {
+        let text = format!(
+            "apiVersion: driftless.dev/v1\nkind: ContentQuota\nmetadata: {{name: {name}}}\nspec: {{limit: {limit}}}"
+        );
+        format!("apply -f {}", fleet.file("quota.yaml", &text))
+    };
+    run(&fleet, HUB, &manifest("large", "1GB")).refused(1, &["a namespace has one quota"]);
+    run(&fleet, HUB, &manifest("default", "much")).refused(1, &["is not a size"]);
+    run(&fleet, HUB, &manifest("default", "400kB")).ok();
+    assert!(as_tenant("get quota -n default").ok().stdout.contains("400kB"));
+    for line in ["delete quota/default -n default", "catalog quota default -n default"] {
+        as_tenant(line).refused(1, &["a role for the whole fleet"]);
+    }
 
     // Deleting an image frees its share at once.
     let manifest = ask(&fleet, HUB, &operator, "GET", "/v2/default/till/manifests/1", "").1;

@@ -8,7 +8,6 @@ use axum::extract::{FromRequest, FromRequestParts as _, Path, Request};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use driftless_core::name::{Document, Kind};
-use driftless_identity::caller::Right;
 use serde_json::{Value, json};
 use tracing::{Instrument as _, trace_span};
 
@@ -236,7 +235,7 @@ pub(crate) async fn delete_collection(change: Change) -> Answer {
     let kind = target.served.kind;
     let namespace = target.namespace.clone().unwrap_or_default();
     caller
-        .may_at_home(api.local(), Right::Write, Some(&namespace))
+        .may_write_kind(api.local(), kind, &namespace)
         .and_then(|()| target.served.may_be_written())
         .map_err(|why| StatusError::forbidden(target.named(""), &why))?;
     let filter = Filter::new(&api, caller.clone(), &target, &selection)?;

@@ -136,11 +136,11 @@ impl Catalog {
             return Ok(true);
         };
         let mut changed: BTreeSet<&Document> = changed.collect();
-        // Only a write outside the known tenants, or a deletion, can change the quotas or the set of namespaces.
+        // Only a write outside the known tenants, or a deletion, can change the set of namespaces.
         let affects_quotas = |document: &&Document| {
-            let namespace = document.namespace();
-            let is_tenant = namespace != content_quota::NAMESPACE && self.quotas.contains_key(namespace);
-            !document.kind().is_fleet_wide() && (!is_tenant || held.version(document).is_none())
+            let is_tenant = self.quotas.contains_key(document.namespace());
+            document.kind() == Kind::ContentQuota
+                || (!document.kind().is_fleet_wide() && (!is_tenant || held.version(document).is_none()))
         };
         if changed.iter().any(affects_quotas) {
             self.quotas = read_quotas(held)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use driftless_content::blobs::NamespaceUsage;
 use driftless_core::name::Kind;
-use driftless_fleet::hubs::content_quota::{self, NAMESPACE, QUOTA};
+use driftless_fleet::hubs::content_quota::{self, NAME};
 use driftless_format::size::human_size;
 use serde::Deserialize as _;
 use serde_json::json;
@@ -52,7 +52,8 @@ impl Quota {
         let namespace = &session.namespace;
         let mut usage = usage_at(session).await?;
         if let Some(size) = &self.size {
-            let assigned = (size != DEFAULT).then(|| content_quota::parse(size)).transpose();
+            let assigned =
+                (size != DEFAULT).then(|| content_quota::limit(&content_quota::resource(size))).transpose();
             let assigned = assigned.map_err(Failure::Usage)?;
             self.write(session, size).await?;
             if self.intent.dry_run().is_some() {
@@ -77,18 +78,16 @@ impl Quota {
 
     async fn write(&self, session: &Session, size: &str) -> Result<(), Failure> {
         let namespace = &session.namespace;
-        let path = |name| self.intent.on(Resource::of_kind(Kind::Profile).path(Some(NAMESPACE), name));
+        let path = |name| self.intent.on(Resource::of_kind(Kind::ContentQuota).path(Some(namespace), name));
         let changed = if size == DEFAULT {
-            session.delete(&path(Some(namespace))).await
+            session.delete(&path(Some(NAME))).await
         } else {
-            session
-                .merge_patch(&path(Some(namespace)), &json!({"metadata": {"annotations": {QUOTA: size}}}))
-                .await
+            session.merge_patch(&path(Some(NAME)), &json!({"spec": {"limit": size}})).await
         };
         match changed {
             Err(failure) if failure.is_not_found() && size == DEFAULT => Ok(()),
             Err(failure) if failure.is_not_found() => {
-                session.post(&path(None), &content_quota::profile(namespace, size)).await.map(drop)
+                session.post(&path(None), &content_quota::resource(size)).await.map(drop)
             }
             changed => changed.map(drop),
         }

@@ -1,5 +1,6 @@
 //! What a session costs in frames, bytes and reads of the log.
 
+mod capabilities;
 mod pushing;
 
 use serde_json::json;

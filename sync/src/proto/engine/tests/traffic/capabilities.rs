@@ -1,0 +1,70 @@
+//! What a session sends and believes depends on the capabilities of its peer.
+
+use super::*;
+use crate::proto::EventPlace;
+
+#[test]
+fn only_hubs_with_the_capability_receive_quotas() {
+    for capabilities in [Capabilities::CURRENT, Capabilities::NONE] {
+        let mut world = Table::set();
+        let [hub, other] =
+            [("hub-eu", HUB_EU), ("hub-us", HUB_US)].map(|(name, key)| world.hub(name, key, 1));
+        let edge = world.edge("store-1", STORE_1, 1);
+        put(
+            &mut world.nodes[hub].replica,
+            Kind::ContentQuota,
+            "acme",
+            "default",
+            json!({"spec": {"limit": "1GB"}}),
+        );
+        world.write(hub, Kind::Profile, "base", 1);
+        world.connect(edge, hub);
+        connect_announcing(&mut world, other, hub, capabilities);
+        world.pass(10_000);
+        let has_quota = |node| world.resource(node, Kind::ContentQuota, "default").is_some();
+        assert_eq!([other, edge].map(has_quota), [capabilities == Capabilities::CURRENT, false]);
+        assert!(world.shows(other, Kind::Profile, "base", 1));
+        assert_eq!(world.peer(hub, other).state, PeerState::InSync);
+    }
+}
+
+#[test]
+fn a_cut_is_recognised_by_its_code_and_only_from_an_older_peer_by_its_text() {
+    let (cut, other) = (Reason::Cut, Reason::Stopping);
+    for (capabilities, code, text, is_cut) in [
+        (Capabilities::CURRENT, cut.code(), "reworded".to_owned(), true),
+        (Capabilities::CURRENT, other.code(), cut.wire_text(), false),
+        (Capabilities::NONE, other.code(), cut.wire_text(), true),
+    ] {
+        let mut world = Table::set();
+        let hub = world.hub("hub-eu", HUB_EU, 1);
+        let edge = world.edge("store-1", STORE_1, 1);
+        world.write(hub, Kind::Profile, "base", 1);
+        connect_announcing(&mut world, edge, hub, capabilities);
+        world.inject(hub, edge, vec![Frame::Bye { code, reason: text }]);
+        let place = EventPlace { scope: Scope::profiles("acme"), chain: world.chain(hub), seq: 1 };
+        let seat = &world.nodes[hub];
+        let peers = seat.engine.deliveries(&place, |_| true, true, &seat.replica).unwrap();
+        assert_eq!(
+            peers.iter().map(|peer| peer.cut).collect::<Vec<_>>(),
+            [is_cut],
+            "{capabilities:?} {code}"
+        );
+    }
+}
+
+/// Connects two nodes, whose handshakes announce these capabilities.
+fn connect_announcing(world: &mut Table, dialler: usize, acceptor: usize, capabilities: Capabilities) {
+    world.start(dialler, acceptor);
+    let announce = |(_, input): &mut (usize, Input)| {
+        if let Input::Frame { bytes, .. } = input
+            && let Ok((number, Frame::Hello(hello))) = frame::decode(bytes)
+        {
+            *bytes = frame::encode(number, &Frame::Hello(Hello { capabilities, ..hello }));
+        }
+    };
+    while {
+        world.waiting.iter_mut().for_each(announce);
+        world.step()
+    } {}
+}
