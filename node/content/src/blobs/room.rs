@@ -67,12 +67,14 @@ pub(super) struct Demand<'a> {
     pub(super) unwritten: u64,
     /// Bytes that count against the namespace's quota.
     pub(super) charge: u64,
+    /// The part of `charge` that the quota counts already.
+    pub(super) prepaid: u64,
     pub(super) claim: Claim,
 }
 
 impl<'a> Demand<'a> {
     pub(super) fn of_file(namespace: &'a str, size: u64, claim: Claim) -> Self {
-        Self { namespace, size, unwritten: size, charge: cost(size), claim }
+        Self { namespace, size, unwritten: size, charge: cost(size), prepaid: 0, claim }
     }
 }
 
@@ -133,18 +135,24 @@ impl Blobs {
         let (disk, namespace) = ((self.measure)()?, demand.namespace);
         let capacity = self.capacity(index, disk);
         let quota = index.quota(namespace, capacity);
-        let charged = index.charged(namespace).saturating_add(demand.charge);
+        let charged = index.charged(namespace).saturating_add(demand.charge - demand.prepaid);
         let mut over_quota = quota.map_or(0, |quota| charged.saturating_sub(quota));
         let (mut lack, why) = self.lack(index, disk, demand.size, demand.unwritten);
-        // A default share shrinks whenever a namespace appears, which must not cost a tenant its history while the hub has room.
-        if lack == 0 && index.assigned_quota(namespace).is_none() {
-            over_quota = over_quota.min(demand.charge);
-        }
         let mut files = vec![];
         if lack == 0 && over_quota == 0 {
             return Ok(files);
         }
-        for (file, entry) in index.evictable(demand.claim, now_ms) {
+        let evictable = index.evictable(demand.claim, now_ms);
+        // A default share shrinks whenever a namespace appears, which must not cost a tenant its history while the hub has
+        // room. Its garbage buys it nothing, because other namespaces may evict that at any time.
+        if lack == 0 && index.assigned_quota(namespace).is_none() {
+            let garbage = evictable
+                .iter()
+                .filter(|((id, _), _)| id.namespace() == namespace && index.claim(id).is_none());
+            let garbage: u64 = garbage.map(|(_, entry)| cost(entry.size)).sum();
+            over_quota = over_quota.min(demand.charge.saturating_add(garbage));
+        }
+        for (file, entry) in evictable {
             let is_own = file.0.namespace() == namespace;
             if (lack > 0 && (is_own || index.claim(&file.0).is_none())) || (is_own && over_quota > 0) {
                 lack = lack.saturating_sub(entry.size);

@@ -96,8 +96,10 @@ impl Upload {
     }
 
     fn demand(&self, length: u64, now_ms: u64) -> Demand<'_> {
-        let charge = cost(self.written.saturating_add(length)) - cost(self.written);
-        Demand { charge, ..Demand::of_file(self.place.namespace(), length, Claim::Since(now_ms)) }
+        // Opening the upload charged an empty file without making room for it.
+        let prepaid = if self.written == 0 { cost(0) } else { 0 };
+        let charge = cost(self.written.saturating_add(length)) - cost(self.written) + prepaid;
+        Demand { charge, prepaid, ..Demand::of_file(self.place.namespace(), length, Claim::Since(now_ms)) }
     }
 }
 
