@@ -12,10 +12,11 @@ use driftless_content::registry::copying::{self, FOLLOW, Position};
 use driftless_content::transfer::{self, Client};
 use driftless_core::name::Scope;
 use driftless_fleet::hubs::content_quota;
-use driftless_sync::proto::{PeerKind, PeerState, PeerStatus, SessionId};
+use driftless_sync::proto::{PeerKind, SessionId};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Join};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep};
 
 use crate::Runtime;
 
@@ -142,7 +143,7 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
         }
     };
     let copy = async {
-        learn_quotas(runtime, session).await;
+        learn_quotas(runtime, session, link).await;
         let _listed = Listed::new(runtime.blob_links(), session, link);
         follow(runtime, link).await;
     };
@@ -157,24 +158,26 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
 /// Waits until the replica has caught up over a session, and updates the quotas from it.
 ///
 /// A new or returning hub may not know all namespaces yet, and would let the first one that it copies take their shares.
-async fn learn_quotas(runtime: &Runtime, session: SessionId) {
-    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
-    loop {
-        let is_late = tokio::time::Instant::now() >= deadline;
-        let learned = runtime.owner.read_async(move |node| {
-            let is_in_sync =
-                |peer: &PeerStatus| peer.session == Some(session) && peer.state == PeerState::InSync;
-            // The task that follows the catalog logs invalid quotas.
-            (is_late || node.engine.peers().iter().any(is_in_sync))
-                .then(|| content_quota::read(&node.replica, |_, _| {}))
-        });
-        match learned.await {
-            Ok(None) => tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await,
-            Ok(Some(Ok(quotas))) => return runtime.content().blobs.set_quotas(quotas),
-            Ok(Some(Err(error))) => return tracing::warn!(%error, "the hub cannot read the content quotas"),
-            // The owner reports why it stops.
-            Err(_) => return,
+async fn learn_quotas(runtime: &Runtime, session: SessionId, link: &Link) {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    // The first frame of a backlog may still be under way at one poll, but not at two.
+    let mut polls_caught_up = 0;
+    while Instant::now() < deadline {
+        let poll =
+            runtime.owner.read_async(move |node| node.engine.has_caught_up_with(session, &node.replica));
+        // The owner reports why it stops.
+        let Ok(has_caught_up) = poll.await else { return };
+        polls_caught_up = if has_caught_up { polls_caught_up + 1 } else { 0 };
+        if polls_caught_up == 2 {
+            break;
         }
+        sleep(CATCH_UP_POLL_INTERVAL + 4 * link.connection.rtt()).await;
+    }
+    // The task that follows the catalog logs invalid quotas.
+    match runtime.owner.read_async(|node| content_quota::read(&node.replica, |_, _| {})).await {
+        Ok(Ok(quotas)) => runtime.content().blobs.set_quotas(quotas),
+        Ok(Err(error)) => tracing::warn!(%error, "the hub cannot read the content quotas"),
+        Err(_) => {}
     }
 }
 
@@ -187,7 +190,7 @@ async fn follow(runtime: &Runtime, link: &Link) {
         if link.connection.close_reason().is_none() && error.kind() != std::io::ErrorKind::UnexpectedEof {
             tracing::warn!(peer = %link.peer, %error, "the hub cannot copy repositories, and tries again");
         }
-        tokio::time::sleep(FOLLOW_AGAIN).await;
+        sleep(FOLLOW_AGAIN).await;
     }
 }
 

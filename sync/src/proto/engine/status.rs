@@ -73,6 +73,21 @@ impl Engine {
         })
     }
 
+    /// Returns whether this node holds all that the peer of a session is known to hold, as a complete state.
+    ///
+    /// [`PeerState::InSync`] describes the opposite direction: the peer lacks nothing of this node. An accepting hub
+    /// sends a backlog unannounced, so its dialler may see `true` between the comparison and the first frame of events.
+    pub fn has_caught_up_with(&self, id: SessionId, replica: &Replica) -> bool {
+        self.sessions.get(&id).is_some_and(|session| {
+            let is_compared =
+                session.is_live() && !session.is_comparing() && !session.is_unknown(self.node.now_ms);
+            let is_held = |(scope, known): (&Scope, &Known)| {
+                known.acked.iter().all(|(chain, head)| replica.has_reached(scope, &chain, head.last_place()))
+            };
+            is_compared && !replica.is_catching_up() && session.scopes.all_known().all(is_held)
+        })
+    }
+
     /// Tells whether a session with a node is open. A shell does not dial it then.
     pub fn is_connected(&self, key: Author) -> bool {
         self.sessions.has_key(key)

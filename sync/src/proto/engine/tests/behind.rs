@@ -3,7 +3,7 @@
 use driftless_core::name::Kind;
 use driftless_core::replica::ClosingPolicy;
 
-use super::table::{HUB_EU, STORE_1, STORE_2, Table, interest, is_events};
+use super::table::{HUB_EU, HUB_US, STORE_1, STORE_2, Table, interest, is_events};
 use super::*;
 use crate::proto::PeerState;
 
@@ -168,5 +168,35 @@ fn interest_that_changes_on_both_sides_at_any_time_is_followed() {
         }
         assert!(world.is_connected(nodes[1], nodes[0]), "seed {seed}: {}", world.reason(nodes[1], nodes[0]));
         assert_in_sync(&world, nodes[0], nodes[1]);
+    }
+}
+
+#[test]
+fn a_returning_hub_has_not_caught_up_in_the_middle_of_its_backlog() {
+    const PROFILES: u64 = 600;
+    for is_dialler in [true, false] {
+        let mut world = Table::set();
+        let [ahead, behind] =
+            [("hub-eu", HUB_EU), ("hub-us", HUB_US)].map(|(name, key)| world.hub(name, key, 1));
+        world.connect(behind, ahead);
+        world.disconnect(behind, ahead, "stopped");
+        (0..PROFILES).for_each(|number| world.write(ahead, Kind::Profile, &format!("p{number}"), number));
+        let (dialler, acceptor) = if is_dialler { (behind, ahead) } else { (ahead, behind) };
+        world.start(dialler, acceptor);
+        let has_caught_up = |world: &Table| {
+            let seat = &world.nodes[behind];
+            seat.engine.has_caught_up_with(world.session(behind, ahead), &seat.replica)
+        };
+        let mut partial_states = 0;
+        while world.step() {
+            world.commit(behind);
+            let [has_first, has_last] = [0, PROFILES - 1]
+                .map(|number| world.resource(behind, Kind::Profile, &format!("p{number}")).is_some());
+            if has_first && !has_last {
+                partial_states += 1;
+                assert!(!has_caught_up(&world), "dialler: {is_dialler}");
+            }
+        }
+        assert!(partial_states > 0 && has_caught_up(&world), "dialler: {is_dialler}, {partial_states}");
     }
 }
