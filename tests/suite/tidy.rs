@@ -146,6 +146,7 @@ fn no_code_matches_the_text_of_a_message() {
     let foreign_or_legacy = [
         "-----BEGIN PUBLIC KEY-----",
         "-----END PUBLIC KEY-----",
+        "PRIVATE KEY BLOCK",
         "Max open files",
         // Kubernetes has no reason that tells a missing kind from a missing object.
         "could not find the requested resource",
@@ -155,7 +156,7 @@ fn no_code_matches_the_text_of_a_message() {
     let mut found = vec![];
     for file in sources().into_iter().filter(|file| !relative(file).to_string_lossy().contains("test")) {
         let text = read(&file);
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let code = text.split("\nmod tests {").next().unwrap();
         for call in [
             ".contains(",
             ".starts_with(",

@@ -170,7 +170,9 @@ async fn check_kind(person: &Person, plural: &str, verb: &str) -> Option<String>
     let namespace = served.namespaced().then_some("acme");
     let is_read = matches!(verb, "list" | "get");
     let expected = if is_read {
-        person.holds("viewer", namespace)
+        // Sites do not hold quotas. A list leaves out what the person may not read.
+        let is_hidden = person.is_away && plural == "contentquotas" && verb == "get";
+        person.holds("viewer", namespace) && !is_hidden
     } else {
         let namespace = namespace.filter(|_| plural != "contentquotas");
         is_written && !person.is_away && person.holds("operator", namespace)

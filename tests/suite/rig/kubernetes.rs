@@ -146,6 +146,8 @@ impl Kubernetes {
             "data-dir={dir}/etcd unsafe-no-fsync listen-client-urls={client} advertise-client-urls={client} \
              listen-peer-urls={peer} initial-advertise-peer-urls={peer} initial-cluster=default={peer}"
         ));
+        // Streaming lists need etcd 3.4.31. With an older one they fail midway, and kwok polls with a growing backoff.
+        let streams_lists = !self.is_whole;
         // The server makes this key at its first start.
         let key = format!("{dir}/serving/apiserver.key");
         self.run(
@@ -153,7 +155,7 @@ impl Kubernetes {
             &format!(
                 "etcd-servers={client} bind-address=127.0.0.1 secure-port={api} cert-dir={dir}/serving \
              token-auth-file={dir}/tokens client-ca-file={dir}/clients.crt authorization-mode=RBAC \
-             endpoint-reconciler-type=none service-cluster-ip-range=10.0.0.0/24 \
+             feature-gates=WatchList={streams_lists} endpoint-reconciler-type=none service-cluster-ip-range=10.0.0.0/24 \
              audit-policy-file={dir}/audit.yaml audit-log-path={dir}/audit.log \
              service-account-issuer=https://judge.invalid service-account-key-file={key} \
              service-account-signing-key-file={key}"
