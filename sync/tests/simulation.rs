@@ -2,7 +2,8 @@
 //!
 //! `DRIFTLESS_SEEDS` sets the number of seeds for each scenario, and `DRIFTLESS_SEED` repeats one. `DRIFTLESS_SITES`
 //! sets the size of the large fleet. `tests/seeds.txt` lists seeds that once found a fault. They run every time
-//! in the second tier, whose numbers the constants below are. The first tier runs one seed of each scenario.
+//! in the second tier, whose numbers the constants below are. The first tier runs one seed of each scenario, and
+//! `.ci/long` hundreds.
 #![cfg(feature = "sim")]
 #![allow(clippy::unwrap_used)]
 
@@ -14,10 +15,10 @@ use driftless_core::testing::is_second_tier;
 use driftless_sync::sim::{Churn, Failure, Report, Scenario, run, run_with_churn};
 
 /// The default number of seeds for each scenario.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 50;
 /// The default number of seeds with failing disks. These runs read everything back, and take about five times as
 /// long.
-const SEEDS_WITH_FAILING_DISKS: u64 = 40;
+const SEEDS_WITH_FAILING_DISKS: u64 = 10;
 /// The default number of seeds for the storm with a stolen key.
 const SEEDS_WITH_A_STOLEN_KEY: u64 = 20;
 /// The default number of seeds with churn.
