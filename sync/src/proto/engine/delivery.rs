@@ -66,7 +66,10 @@ impl<'a> Standing<'a> {
             (Some(session), _) => session.interest(),
             (None, gone) => gone.and_then(|gone| gone.interest.as_ref()),
         };
-        self.peer.may_hold(scope) && interest.is_none_or(|interest: &Interest| interest.contains(scope))
+        let is_too_old = self.session.is_some_and(|session| session.is_live() && !session.knows(scope));
+        self.peer.may_hold(scope)
+            && !is_too_old
+            && interest.is_none_or(|interest: &Interest| interest.contains(scope))
     }
 
     /// Tells whether the peer has said that it durably holds an event. If it said nothing of a scope since the two

@@ -142,7 +142,12 @@ pub(crate) fn of_peer(hub: &str, told: &PeerDelivery, scope: &Scope) -> Verdict 
 }
 
 fn outside(peer: &PeerKind, scope: &Scope) -> Verdict {
-    if peer.may_hold(scope) {
+    if peer.is_hub() {
+        // A hub wants every scope that its release knows.
+        let message =
+            format!("this hub's release does not know {scope}; it gets the change after an upgrade");
+        Verdict::new(State::OutsideInterest, "OlderRelease", message)
+    } else if peer.may_hold(scope) {
         Verdict::new(
             State::OutsideInterest,
             "NotWanted",

@@ -1,7 +1,7 @@
 //! What a session sends and believes depends on the capabilities of its peer.
 
 use super::*;
-use crate::proto::EventPlace;
+use crate::proto::{Delivery, EventPlace, PeerKind};
 
 #[test]
 fn only_hubs_with_the_capability_receive_quotas() {
@@ -25,6 +25,11 @@ fn only_hubs_with_the_capability_receive_quotas() {
         assert_eq!([other, edge].map(has_quota), [capabilities == Capabilities::CURRENT, false]);
         assert!(world.shows(other, Kind::Profile, "base", 1));
         assert_eq!(world.peer(hub, other).state, PeerState::InSync);
+        let place = EventPlace { scope: "quotas/acme".parse().unwrap(), chain: world.chain(hub), seq: 1 };
+        let seat = &world.nodes[hub];
+        let hubs = seat.engine.deliveries(&place, PeerKind::is_hub, false, &seat.replica).unwrap();
+        let expected = if has_quota(other) { Delivery::Durable } else { Delivery::OutsideInterest };
+        assert_eq!(hubs[0].delivery, expected);
     }
 }
 
