@@ -7,6 +7,7 @@ use axum::extract::{Extension, State};
 use axum::http::Uri;
 use driftless_core::name::Scope;
 use driftless_core::replica::{SCRUB_STEP_BYTES, Scrubbed};
+use driftless_fleet::hubs::capabilities::Announcement;
 use driftless_identity::caller::Right;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -65,6 +66,7 @@ pub(crate) async fn digest(
         "node": api.local().node,
         "digest": hasher.finalize().to_hex().as_str(),
         "scopes": scopes,
+        "capabilities": Announcement::current().capabilities,
     });
     if held != HeldQuery::No {
         let (hashes, missing) =

@@ -1,7 +1,7 @@
 //! `verify` checks that replicas with equal interests hold equal data.
 //!
 //! The command compares the digests of the scopes that both nodes are interested in. A hub is interested in
-//! everything. An edge is interested in `fleet`, the profiles of its namespace, and its own site. A scope that only
+//! everything that its release knows. An edge is interested in `fleet`, the profiles of its namespace, and its own site. A scope that only
 //! one of two interested nodes holds counts as a difference.
 //!
 //! An edge's interest in catalogs follows its configuration. The command therefore compares only the catalogs that
@@ -273,7 +273,7 @@ mod tests {
         let scopes =
             scopes.iter().map(|(scope, digest)| ((*scope).to_owned(), (*digest).to_owned())).collect();
         let site = site.map(|(namespace, site)| (namespace.to_owned(), site.to_owned()));
-        Seen { site, scopes, held: BTreeMap::new(), missing: BTreeMap::new() }
+        Seen { site, knows_quotas: true, scopes, held: BTreeMap::new(), missing: BTreeMap::new() }
     }
 
     fn different(left: &Seen, right: &Seen) -> Vec<String> {
@@ -287,6 +287,14 @@ mod tests {
         let us = seen(None, &[("fleet", "1"), ("profiles/acme", "2")]);
         assert_eq!(different(&eu, &us), ["sites/acme/x"]);
         assert_eq!(different(&us, &eu), ["sites/acme/x"]);
+    }
+
+    #[test]
+    fn an_older_hub_is_not_expected_to_hold_quotas() {
+        let with_quota = seen(None, &[("fleet", "1"), ("quotas/acme", "2")]);
+        let without = seen(None, &[("fleet", "1")]);
+        assert_eq!(different(&with_quota, &without), ["quotas/acme"]);
+        assert!(different(&with_quota, &Seen { knows_quotas: false, ..without }).is_empty());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use driftless_core::capability::Capability;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
@@ -26,6 +27,8 @@ pub(super) struct Node {
 pub(super) struct Seen {
     /// An edge's namespace and site; `None` for a hub.
     pub(super) site: Option<(String, String)>,
+    /// Whether the node's release stores content quotas.
+    pub(super) knows_quotas: bool,
     /// Digests by scope.
     pub(super) scopes: BTreeMap<String, String>,
     /// The contents of the store by scope. Each entry has the digest at the time of reading, and a hash of the
@@ -59,7 +62,9 @@ impl Look {
 impl Seen {
     /// Returns whether this node should hold the scope if any node does.
     pub(super) fn is_interested_in(&self, scope: &str) -> bool {
-        let Some((namespace, site)) = &self.site else { return true };
+        let Some((namespace, site)) = &self.site else {
+            return self.knows_quotas || !scope.starts_with("quotas/");
+        };
         scope == "fleet"
             || scope.strip_prefix("profiles/") == Some(namespace)
             || scope.strip_prefix("sites/").and_then(|rest| rest.split_once('/')) == Some((namespace, site))
@@ -92,7 +97,9 @@ impl Node {
             Some("edge") => Some(site_of(&status, &scopes)?),
             _ => return Err(Failure::answer("status", "it does not say whether it is a hub or an edge")),
         };
-        Ok(Seen { site, scopes, held, missing })
+        let mut capabilities = digest["capabilities"].as_array().into_iter().flatten();
+        let knows_quotas = capabilities.any(|name| name == Capability::ContentQuotas.name());
+        Ok(Seen { site, knows_quotas, scopes, held, missing })
     }
 }
 
