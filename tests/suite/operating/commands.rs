@@ -177,11 +177,14 @@ fn a_table_is_sorted_by_any_field() {
 fn a_hub_shows_its_commit_and_the_version_of_each_node() {
     let mut fleet = Fleet::new();
     fleet.edge("hub-eu", "store-1");
+    let token = fleet.token(&["-n", "lab", "--role", "edge", "--site", "bench-1"]);
+    fleet.newcomer("bench-1", &token);
     let (release, commit) =
         (env!("CARGO_PKG_VERSION"), |build: &serde_json::Value| build["gitCommit"].clone());
     let expected = serde_json::json!([
         {"role": "hub", "name": "hub-eu", "version": release, "lacks": []},
-        {"role": "edge", "name": "store-1", "version": release, "lacks": []},
+        {"role": "edge", "namespace": "default", "name": "store-1", "version": release, "lacks": []},
+        {"role": "edge", "namespace": "lab", "name": "bench-1", "version": release, "lacks": []},
     ]);
     crate::rig::until("the edge has reported", || {
         fleet.json("hub-eu", &["version", "--nodes"])["nodes"] == expected
@@ -191,6 +194,9 @@ fn a_hub_shows_its_commit_and_the_version_of_each_node() {
             fleet.cli("hub-eu", table).ok().stdout.contains(release)
         });
     }
+    fleet.cli("hub-eu", &["revoke", "--site", "bench-1", "-n", "lab"]).ok();
+    let enrolled = fleet.json("hub-eu", &["version", "--nodes"]);
+    assert_eq!(enrolled["nodes"].as_array().unwrap()[..], expected.as_array().unwrap()[..2]);
     let versions = fleet.json("hub-eu", &["version"]);
     assert_eq!(commit(&versions["serverVersion"]), commit(&versions["clientVersion"]));
     let is_checkout = std::path::Path::new("../.git").exists();

@@ -1,5 +1,7 @@
 //! `version` prints the versions of this program, of the node, and of all nodes of the fleet.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use driftless_core::capability::Capabilities;
 use driftless_core::name::Kind;
@@ -17,8 +19,8 @@ use crate::cli::output::{Output, print, render_objects};
 
 /// Show the versions of this program and of the node
 ///
-/// --nodes lists the hubs and the namespace's edges with the version that each last reported, and the capabilities
-/// of this program that it lacks.
+/// --nodes lists the hubs and edges that are not revoked, with the version that each last reported, and the
+/// capabilities of this program that it lacks. With --namespace, it lists the edges of that namespace only.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -50,6 +52,9 @@ struct BuildVersion {
 #[derive(Serialize)]
 struct NodeRow {
     role: &'static str,
+    /// An edge's namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
     name: String,
     version: String,
     lacks: Vec<&'static str>,
@@ -72,7 +77,7 @@ impl Version {
             let server = BuildVersion::deserialize(&answer["serverVersion"]);
             show(server.map_err(|error| Failure::answer("the version", error.to_string()))?.lines("Server"))?;
             if self.nodes {
-                let nodes = nodes(&session).await?;
+                let nodes = nodes(&session, global.namespace.as_deref()).await?;
                 show(table(&nodes))?;
                 answer["nodes"] = json!(nodes);
             }
@@ -92,31 +97,56 @@ impl BuildVersion {
     }
 }
 
-async fn nodes(session: &Session) -> Result<Vec<NodeRow>, Failure> {
-    let row = |role, node: NodeVersion| {
-        let lacks =
-            Capabilities::CURRENT.iter().filter(|capability| !node.capabilities.contains(*capability));
-        NodeRow { role, lacks: lacks.map(|it| it.name()).collect(), name: node.name, version: node.version }
+async fn nodes(session: &Session, namespace: Option<&str>) -> Result<Vec<NodeRow>, Failure> {
+    let row = |role, namespace: Option<&str>, node: NodeVersion| {
+        let lacks = Capabilities::CURRENT.iter().filter(|it| !node.capabilities.contains(*it));
+        let (lacks, namespace) = (lacks.map(|it| it.name()).collect(), namespace.map(str::to_owned));
+        NodeRow { role, namespace, name: node.name, version: node.version, lacks }
     };
+    // The status of a revoked node stays, so the enrolments decide which nodes count.
+    let revocations = items(session, Kind::Revocation, None).await?;
+    let revoked: BTreeSet<&str> = revocations.iter().filter_map(|it| it["spec"]["key"].as_str()).collect();
+    let is_enrolled = |node: &&Value| !node["spec"]["key"].as_str().is_some_and(|key| revoked.contains(key));
+    let hubs = items(session, Kind::Hub, None).await?;
+    let hubs: BTreeSet<_> = hubs.iter().filter(is_enrolled).map(identity).collect();
+    let members = items(session, Kind::Member, namespace).await?;
+    let members = members.iter().filter(is_enrolled).map(identity);
+    let sites: BTreeSet<_> =
+        members.filter_map(|(namespace, name)| Some((namespace, name.split_once('.')?.0))).collect();
+
     let mut rows = vec![];
-    for (kind, namespace) in [(Kind::HubStatus, None), (Kind::SiteStatus, Some(session.namespace.as_str()))] {
-        let list: Value = session.list(&Resource::of_kind(kind).path(namespace, None), false).await?;
-        for status in list["items"].as_array().into_iter().flatten() {
-            let name = status["metadata"]["name"].as_str().unwrap_or_default();
-            match kind {
-                Kind::HubStatus => rows.push(row("hub", NodeVersion::of_hub(name, &status["spec"]))),
-                _ => rows.extend(NodeVersion::of_site(name, &status["status"]).map(|node| row("edge", node))),
-            }
+    for status in &items(session, Kind::HubStatus, None).await? {
+        if let Some((_, name)) = hubs.get(&identity(status)) {
+            rows.push(row("hub", None, NodeVersion::of_hub(name, &status["spec"])));
+        }
+    }
+    for status in &items(session, Kind::SiteStatus, namespace).await? {
+        if let Some((namespace, site)) = sites.get(&identity(status)) {
+            rows.extend(
+                NodeVersion::of_site(site, &status["status"]).map(|node| row("edge", *namespace, node)),
+            );
         }
     }
     Ok(rows)
 }
 
+async fn items(session: &Session, kind: Kind, namespace: Option<&str>) -> Result<Vec<Value>, Failure> {
+    let mut list = session.list(&Resource::of_kind(kind).path(namespace, None), false).await?;
+    Ok(list["items"].as_array_mut().map(std::mem::take).unwrap_or_default())
+}
+
+/// Returns the namespace and the name of a resource.
+fn identity(resource: &Value) -> (Option<&str>, &str) {
+    let metadata = &resource["metadata"];
+    (metadata["namespace"].as_str(), metadata["name"].as_str().unwrap_or_default())
+}
+
 fn table(nodes: &[NodeRow]) -> String {
-    let header = ["NAME", "ROLE", "VERSION", "LACKS"].map(str::to_owned).to_vec();
+    let header = ["NAME", "ROLE", "NAMESPACE", "VERSION", "LACKS"].map(str::to_owned).to_vec();
     let rows = nodes.iter().map(|node| {
+        let namespace = node.namespace.clone().unwrap_or_else(|| "-".to_owned());
         let lacks = if node.lacks.is_empty() { "<none>".to_owned() } else { node.lacks.join(",") };
-        vec![node.name.clone(), node.role.to_owned(), node.version.clone(), lacks]
+        vec![node.name.clone(), node.role.to_owned(), namespace, node.version.clone(), lacks]
     });
     format!("\n{}", align(&[header].into_iter().chain(rows).collect::<Vec<_>>()))
 }
