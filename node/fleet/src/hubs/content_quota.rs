@@ -26,14 +26,18 @@ pub fn limit(resource: &Value) -> Result<u64, String> {
     parse_size(text).ok_or_else(|| format!("{text:?} is not a size such as 500MB or 20GiB"))
 }
 
-/// Returns each namespace that has a resource, with its assigned quota. It visits each scope of the replica.
+/// Returns each namespace that has a resource, with its assigned quota. Deleted resources do not count.
 ///
 /// For a quota that is damaged or invalid, `on_invalid` gets the namespace and the reason, and the default applies.
 pub fn read(replica: &Replica, on_invalid: impl Fn(&str, &str)) -> Result<Quotas, StoreError> {
     let mut quotas = Quotas::new();
-    for scope in replica.scopes() {
-        let new = scope.namespace().filter(|name| !quotas.contains_key(*name));
-        quotas.extend(new.filter(|_| replica.documents_in(scope) > 0).map(|name| (name.to_owned(), None)));
+    for kind in Kind::ALL.into_iter().filter(|kind| !kind.is_fleet_wide()) {
+        let mut namespace = String::new();
+        // Seeking past the greatest name skips the rest of a namespace.
+        while let Some(next) = replica.names_after(kind, &namespace, "\u{10ffff}", 1).pop() {
+            next.namespace().clone_into(&mut namespace);
+            quotas.insert(namespace.clone(), None);
+        }
     }
     for document in replica.names(Kind::ContentQuota, None, &LabelSelector::new()) {
         let bytes = match replica.get(&document) {

@@ -110,6 +110,32 @@ fn a_smaller_hub_that_returns_copies_each_namespace_within_its_share() {
 }
 
 #[test]
+fn a_namespace_whose_resources_are_deleted_gives_its_share_back() {
+    let mut fleet = Fleet::new();
+    restart_with(&mut fleet, HUB, &["--content-limit", "800kB"]);
+    let share = || fleet.json(HUB, &["catalog", "quota"])["quotaBytes"].clone();
+    run(&fleet, HUB, "catalog quota 100kB -n typo").ok();
+    assert_eq!(share(), 700_000);
+    run(&fleet, HUB, "catalog quota default -n typo").ok();
+    assert_eq!(share(), 800_000);
+}
+
+#[test]
+fn the_last_of_several_quick_pushes_reaches_the_other_hub() {
+    let fleet = Fleet::of_two_regions();
+    // There is room for the first release, which its channel pins, and for one spare release.
+    until("both hubs take quotas", || run(&fleet, HUB, "catalog quota 250kB").code == 0);
+    for version in 8..=11 {
+        let file = fleet.path("release.bin");
+        std::fs::write(&file, noise(version, 100_000)).unwrap();
+        let push = format!("catalog push {} --app till --version 1.{version}", file.display());
+        until("the release before counts as spare", || run(&fleet, HUB, &push).code == 0);
+    }
+    let newest = Digest::of(&noise(11, 100_000));
+    until("the other hub has the newest release", || blob_file(&fleet, "hub-us", newest).exists());
+}
+
+#[test]
 fn manifests_and_pages_of_referrers_have_a_size_limit() {
     if !crate::rig::has_curl() {
         return;

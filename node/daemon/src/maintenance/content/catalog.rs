@@ -116,7 +116,10 @@ impl Catalog {
                 Release::has_content(resource) || first.is_some_and(|id| blobs.size(&id).is_some())
             };
             let releases = inputs.releases().filter(|resource| is_here(resource));
-            wishes.releases.extend(releases.filter_map(|resource| Release::read(resource)).map(Arc::new));
+            let mut releases: Vec<Release> =
+                releases.filter_map(|resource| Release::read(resource)).collect();
+            break_ties(&mut releases);
+            wishes.releases.extend(releases.into_iter().map(Arc::new));
             let named = inputs.named_versions().into_iter();
             wishes.runs.extend(named.map(|(app, version)| Version {
                 namespace: namespace.clone(),
@@ -164,6 +167,18 @@ impl Catalog {
             self.namespaces.extend(may_have_content.then(|| release.namespace().to_owned()));
         }
         Ok(())
+    }
+}
+
+/// Orders the releases of one second by version, so that the later push can evict the earlier one at every hub.
+///
+/// A `creationTimestamp` has whole seconds, and releases of equal age never evict each other.
+fn break_ties(releases: &mut [Release]) {
+    let mut ordered: Vec<&mut Release> = releases.iter_mut().collect();
+    // The length puts 1.9 before 1.10.
+    ordered.sort_by_cached_key(|it| (it.created_ms, it.version.version.len(), it.version.version.clone()));
+    for same_second in ordered.chunk_by_mut(|left, right| left.created_ms == right.created_ms) {
+        (0..).zip(same_second).for_each(|(rank, release)| release.created_ms += rank.min(999));
     }
 }
 

@@ -57,10 +57,12 @@ impl Quota {
             let assigned = assigned.map_err(Failure::Usage)?;
             self.write(session, size).await?;
             if self.intent.dry_run().is_some() {
-                let suffix = self.intent.suffix();
-                return print::out(&format!(
-                    "the content quota of namespace {namespace} is {size}{suffix}\n"
-                ));
+                if !output.wants_table() {
+                    let planned = [json!({"assignedBytes": assigned})];
+                    return print::out_as(&output, &render_objects(&planned, true, &output, false)?);
+                }
+                let (size, suffix) = (assigned.map_or("the default share", |_| size), self.intent.suffix());
+                return print::out(&format!("namespace {namespace} gets {size}{suffix}\n"));
             }
             usage = enforced(session, assigned).await?;
         }
@@ -96,11 +98,8 @@ impl Quota {
 
 async fn usage_at(session: &Session) -> Result<NamespaceUsage, Failure> {
     let answer = session.get(&content(session)).await?;
-    let none = || {
-        Failure::Refused(
-            "this node enforces no quotas: it is an edge, or a hub of an older release".to_owned(),
-        )
-    };
+    let none =
+        || Failure::Refused("this node enforces no quotas: ask a hub of release 0.3.0 or later".to_owned());
     NamespaceUsage::deserialize(answer.get("usage").ok_or_else(none)?)
         .map_err(|error| Failure::answer("the content quota", error.to_string()))
 }
