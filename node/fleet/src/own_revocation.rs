@@ -32,8 +32,11 @@ pub fn note(held: &mut Held, records: &[Vec<u8>]) -> Result<bool, StoreError> {
 /// Returns why a hub takes no changes and has no sessions, if its key was revoked. Costs one read of the
 /// store.
 pub fn refuses(held: &Held) -> Result<Option<String>, StoreError> {
-    let is_hub = |enrolment: &Enrolment| matches!(enrolment, Enrolment::Hub { .. });
-    if held.authority().enrolments(&held.author()).any(is_hub) { why(held) } else { Ok(None) }
+    if is_hub(held) { why(held) } else { Ok(None) }
+}
+
+fn is_hub(held: &Held) -> bool {
+    held.authority().enrolments(&held.author()).any(|enrolment| matches!(enrolment, Enrolment::Hub { .. }))
 }
 
 /// Returns a text that the node's key was revoked, with the next steps. Costs one read of the store.
@@ -45,9 +48,10 @@ pub fn why(held: &Held) -> Result<Option<String>, StoreError> {
         (None, true) => String::new(),
         (None, false) => return Ok(None),
     };
+    let at_hub = if is_hub(held) { " A revoked hub takes no changes: use another hub." } else { "" };
     Ok(Some(format!(
-        "this node's key was revoked{said}: its writes have no effect elsewhere. A revoked hub takes no \
-         changes: use another hub. To take part again, start the node with a token and an empty data directory"
+        "this node's key was revoked{said}: its writes have no effect elsewhere.{at_hub} To take part again, \
+         start the node with a token and an empty data directory"
     )))
 }
 
