@@ -106,8 +106,9 @@ fn files_that_root_maintains_stay_with_the_service_user() {
         .ok();
     let token = fleet.token(&["--role", "hub", "--region", "eu"]);
     fleet.node("hub-eu").stop();
-    if let Err(error) = chown(&data_dir, Some(SERVICE), Some(SERVICE)) {
-        return skipped("root", &error.to_string());
+    // The service user can chown its own files too, so that call does not prove root.
+    if data_dir.metadata().unwrap().uid() != 0 {
+        return skipped("root", "the test gives files to another user");
     }
     give(&data_dir);
     let restored = fleet.path("restored");
