@@ -160,7 +160,7 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
 /// A new or returning hub may not know all namespaces yet, and would let the first one that it copies take their shares.
 async fn learn_quotas(runtime: &Runtime, session: SessionId, link: &Link) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    // The first frame of a backlog may still be under way at one poll, but not at two.
+    // A heuristic: the first frame of a backlog may be in flight at one poll, but rarely at two in a row.
     let mut polls_caught_up = 0;
     while Instant::now() < deadline {
         let poll =

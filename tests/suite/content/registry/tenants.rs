@@ -123,7 +123,7 @@ fn a_namespace_whose_resources_are_deleted_gives_its_share_back() {
 #[test]
 fn the_last_of_several_quick_pushes_reaches_the_other_hub() {
     let fleet = Fleet::of_two_regions();
-    // There is room for the first release, which its channel pins, and for one spare release.
+    // The quota covers the first release, which its channel pins, and one evictable release.
     until("both hubs take quotas", || run(&fleet, HUB, "catalog quota 250kB").code == 0);
     for version in 8..=11 {
         let file = fleet.path("release.bin");

@@ -1,8 +1,8 @@
 //! `verify` checks that replicas with equal interests hold equal data.
 //!
 //! The command compares the digests of the scopes that both nodes are interested in. A hub is interested in
-//! everything that its release knows. An edge is interested in `fleet`, the profiles of its namespace, and its own site. A scope that only
-//! one of two interested nodes holds counts as a difference.
+//! everything that its release knows. An edge is interested in `fleet`, the profiles of its namespace, and its own
+//! site. A scope that only one of two interested nodes holds counts as a difference.
 //!
 //! An edge's interest in catalogs follows its configuration. The command therefore compares only the catalogs that
 //! both nodes hold.
