@@ -23,6 +23,8 @@ pub enum Capability {
     Entries = 4,
     /// Serves the content of releases on a separate stream. Since 0.2.0.
     Blobs = 5,
+    /// Gives concurrent transactions of embedded stores one order in all entries. Since 0.3.0.
+    Transactions = 6,
 }
 
 impl Capability {
@@ -34,6 +36,7 @@ impl Capability {
         Self::ContentQuotas,
         Self::Entries,
         Self::Rollouts,
+        Self::Transactions,
     ];
 
     /// Returns the name, which never changes.
@@ -45,6 +48,7 @@ impl Capability {
             Self::ClusterObjects => "cluster-objects",
             Self::Entries => "entries",
             Self::Blobs => "blobs",
+            Self::Transactions => "transactions",
         }
     }
 
@@ -119,7 +123,15 @@ mod tests {
 
     #[test]
     fn released_names_and_bits_never_change() {
-        let names = ["complete-states", "content-quotas", "rollouts", "cluster-objects", "entries", "blobs"];
+        let names = [
+            "complete-states",
+            "content-quotas",
+            "rollouts",
+            "cluster-objects",
+            "entries",
+            "blobs",
+            "transactions",
+        ];
         for (bit, name) in names.into_iter().enumerate() {
             assert_eq!(Capability::from_name(name).into_iter().collect::<Capabilities>().bits(), 1 << bit);
         }

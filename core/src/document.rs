@@ -27,6 +27,7 @@ mod codec;
 mod conflict;
 mod coverage;
 mod lattice;
+mod precedence;
 mod replay;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -39,6 +40,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::document::checkpoint::Checkpoint;
+use crate::event::transaction::TransactionMark;
 use crate::event::{ChainId, Event, Operation};
 use crate::ids::{Author, EventId};
 
@@ -218,6 +220,15 @@ pub struct DocumentState {
 struct Referred {
     origin: Origin,
     values: u32,
+    /// The event's transaction, if that has a rank.
+    mark: Option<TransactionMark>,
+}
+
+impl Referred {
+    fn of(event: &Event) -> Self {
+        let mark = event.header().transaction().filter(|mark| mark.rank > 0);
+        Self { origin: Origin::of(event), values: 0, mark }
+    }
 }
 
 impl DocumentState {
@@ -460,7 +471,7 @@ impl DocumentState {
         } else if writes_spec(event) {
             self.spec_changes += 1;
         }
-        self.origins.insert(stamp.id, Referred { origin: Origin::of(event), values: 0 });
+        self.origins.insert(stamp.id, Referred::of(event));
         let mut values = 0;
         for operation in role.operations(event) {
             match operation {
@@ -561,6 +572,7 @@ impl Role {
         }
         match checkpoint() {
             Some(checkpoint) => Self::Checkpoint(Box::new(checkpoint)),
+            None if event.is_append() => Self::Void,
             None => Self::Operations,
         }
     }

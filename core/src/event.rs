@@ -10,6 +10,7 @@
 pub mod codec;
 pub mod pack;
 pub mod record;
+pub mod transaction;
 pub mod version_vector;
 pub mod watermark;
 
@@ -56,6 +57,8 @@ pub const EXTENSION_DECOMMISSION: u32 = 2;
 pub const EXTENSION_CONTINUATION: u32 = 3;
 /// Extension that holds the [`Batch`] of a write.
 pub const EXTENSION_BATCH: u32 = 4;
+/// Extension that holds the [`transaction::TransactionMark`] of an entry's event.
+pub const EXTENSION_TRANSACTION: u32 = 5;
 
 /// Random bytes that all writes of one command share. They let an operator take the command back as a whole.
 pub type Batch = [u8; 8];
@@ -149,7 +152,9 @@ pub enum Operation {
         /// RFC 6901 pointer into the resource.
         path: String,
     },
-    /// An operation of a newer version. Nodes keep and relay it but do not execute it.
+    /// An operation that writes no register: an [append](Self::appended) to a log, or one of a newer version.
+    ///
+    /// Nodes keep and relay it but do not execute it.
     Unknown {
         /// Its code.
         code: u8,
@@ -259,8 +264,8 @@ impl Event {
 
     /// Returns whether only a newer version can execute the event. Nodes hold and relay such events too.
     pub fn needs_newer_version(&self) -> bool {
-        self.header.schema > SCHEMA_VERSION
-            || self.operations.iter().any(|operation| matches!(operation, Operation::Unknown { .. }))
+        let is_unknown = |operation: &Operation| matches!(operation, Operation::Unknown { .. });
+        self.header.schema > SCHEMA_VERSION || (self.operations.iter().any(is_unknown) && !self.is_append())
     }
 }
 

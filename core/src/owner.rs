@@ -101,7 +101,7 @@ impl<R: Send + 'static> Reply<R> {
     }
 }
 
-/// Reads the state on the caller's thread while the owner sleeps. That saves waking two threads.
+/// Uses the state on the caller's thread while the owner sleeps. That saves waking two threads.
 ///
 /// It does not keep the owner running.
 #[derive(Debug)]
@@ -115,6 +115,32 @@ impl<T> Reader<T> {
         let place = self.0.upgrade()?;
         let state = place.try_lock().ok()?;
         state.as_ref().map(read)
+    }
+
+    /// Runs `read` on the last committed state, and waits for a commit that is in progress.
+    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, Stopped> {
+        let place = self.0.upgrade().ok_or(Stopped)?;
+        let state = place.lock().map_err(|_| Stopped)?;
+        state.as_ref().map(read).ok_or(Stopped)
+    }
+}
+
+impl<T: Commit> Reader<T> {
+    /// Runs `write` and commits it on the caller's thread, or returns `write` unused if the state is in use.
+    ///
+    /// The caller then queues it, so that concurrent writes still share a commit. A failed commit ends the owner.
+    pub fn try_write<R, F: FnOnce(&mut T) -> R>(&self, write: F) -> Result<Result<R, Stopped>, F> {
+        let Some(place) = self.0.upgrade() else { return Ok(Err(Stopped)) };
+        let Ok(mut guard) = place.try_lock() else { return Err(write) };
+        // The place is empty meanwhile, so that nobody sees a state that a panic left half written.
+        let Some(mut state) = guard.take() else { return Ok(Err(Stopped)) };
+        let result = write(&mut state);
+        if let Err(error) = state.commit() {
+            tracing::error!(%error, "the commit failed, and the store is closed");
+            return Ok(Err(Stopped));
+        }
+        *guard = Some(state);
+        Ok(Ok(result))
     }
 }
 
@@ -332,18 +358,18 @@ fn own<T: Commit>(state: T, queue: &Queue<T>) -> Result<(), StoreError> {
             written.into_iter().for_each(Signal::give);
         }
         for read in reads {
-            (read.run)(lock().as_mut().expect(OWNED));
+            (read.run)(lock().as_mut().ok_or(StoreError::Poisoned)?);
             read.done.give();
         }
     }
-    let mut state = lock().take().expect(OWNED);
+    let mut state = lock().take().ok_or(StoreError::Poisoned)?;
     state.commit()?;
     state.close()
 }
 
 /// Runs writes and commits them. After a failure the place is empty, and their callers get [`Stopped`].
 fn write_all<T: Commit>(place: &mut Option<T>, writes: Vec<Task<T>>) -> Result<Vec<Signal>, StoreError> {
-    let state = place.as_mut().expect(OWNED);
+    let state = place.as_mut().ok_or(StoreError::Poisoned)?;
     let run = |write: Task<T>| {
         (write.run)(state);
         write.done
@@ -352,8 +378,6 @@ fn write_all<T: Commit>(place: &mut Option<T>, writes: Vec<Task<T>>) -> Result<V
     state.commit().inspect_err(|_| *place = None)?;
     Ok(written)
 }
-
-const OWNED: &str = "only an owner that ends takes the state";
 
 #[cfg(test)]
 mod tests {

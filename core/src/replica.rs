@@ -66,9 +66,11 @@ pub use merge::forks::ForkFound;
 pub use merge::quarantine::Lost;
 pub use merge::{MergeError, Merged, ProtocolViolation, Refusal, RefusalReason, Want};
 pub use query::as_of::{Past, PastError, as_of, before, counts_from, without};
+pub use query::entries::{EntryRange, StoredEntry};
 pub use query::revisions::each_state;
 pub use query::writes::{attributed, whole_writes};
 pub use write::draft::CHANGE_BYTES_MAX;
+pub use write::entries::{CommitId, EntryCommit, EntryWrite};
 pub use write::{ChangeRequest, PlannedResource, Precondition, Write, WriteError, Written, merge_patch};
 
 /// Who this replica is.

@@ -49,6 +49,7 @@ impl DocumentState {
             writer.text(value);
         });
         write_by_path(writer, &self.removals, |writer, stamp| writer.varint(tables.events[&stamp.id]));
+        self.pack_marks(writer);
     }
 
     /// Decodes the packed form, up to the end of the reader.
@@ -93,9 +94,8 @@ impl DocumentState {
             Ok(Stamped { value: reader.text(VALUE_BYTES_MAX, "value")?.into(), stamp })
         })?;
         let removals = read_by_path(reader, refer)?;
-        reader.end("state: trailing bytes")?;
         let origins = events.into_iter().collect();
-        Ok(Self {
+        let mut state = Self {
             heads,
             lamport,
             seen,
@@ -109,7 +109,10 @@ impl DocumentState {
             registers,
             removals,
             origins,
-        })
+        };
+        state.unpack_marks(reader)?;
+        reader.end("state: trailing bytes")?;
+        Ok(state)
     }
 }
 
@@ -235,7 +238,7 @@ fn read_event(
         reason: indexed(reader, notes, "note")?.clone(),
         lamport: reader.varint("lamport")?,
     };
-    Ok((id, Referred { origin, values: 0 }))
+    Ok((id, Referred { origin, values: 0, mark: None }))
 }
 
 fn read_head(reader: &mut Reader<'_>, events: &[(EventId, Referred)]) -> Result<EventId, DecodeError> {

@@ -9,7 +9,7 @@ use super::automerge::{ACTOR_BYTES, Engine, Standing, Write};
 use super::causal_order::{History, Step};
 use super::checkpoint::Checkpoint;
 use super::{
-    DocumentState, Effect, Kept, Origin, Past, Referred, Role, Stamp, Stamped, ancestry, lattice, writes_spec,
+    DocumentState, Effect, Kept, Past, Referred, Role, Stamp, Stamped, ancestry, lattice, writes_spec,
 };
 use crate::event::{ChainId, Event, Operation};
 use crate::ids::EventId;
@@ -152,6 +152,7 @@ impl<'h, 'a> Projection<'h, 'a> {
             }
         }
         state.origins = self.origins(&state);
+        state.sort_by_precedence();
         state
     }
 
@@ -163,15 +164,17 @@ impl<'h, 'a> Projection<'h, 'a> {
             *values.entry(stamp.id).or_default() += 1;
         }
         let mut origins = BTreeMap::new();
-        let mut keep = |id: &EventId, origin: &dyn Fn() -> Origin| {
+        let mut keep = |id: &EventId, referred: &dyn Fn() -> Referred| {
             if let Some(values) = values.get(id) {
-                origins.insert(*id, Referred { origin: origin(), values: *values });
+                origins.insert(*id, Referred { values: *values, ..referred() });
             }
         };
         for checkpoint in self.checkpoints() {
-            checkpoint.origins.iter().for_each(|(id, origin)| keep(id, &|| origin.clone()));
+            for (id, origin) in &checkpoint.origins {
+                keep(id, &|| Referred { origin: origin.clone(), values: 0, mark: None });
+            }
         }
-        self.shown().for_each(|step| keep(&step.stamp.id, &|| Origin::of(step.event)));
+        self.shown().for_each(|step| keep(&step.stamp.id, &|| Referred::of(step.event)));
         origins
     }
 }

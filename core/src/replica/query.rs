@@ -1,6 +1,7 @@
 //! Reading: views, lists, history, changes. Nothing here loads automerge.
 
 pub(super) mod as_of;
+pub(super) mod entries;
 pub(super) mod revisions;
 pub(super) mod writes;
 

@@ -4,6 +4,7 @@
 //! together.
 
 pub(super) mod draft;
+pub(super) mod entries;
 mod together;
 
 use std::collections::BTreeMap;
@@ -225,14 +226,7 @@ impl Replica {
         self.check_writable()?;
         let author = self.index_for(write.author)?;
         let document = &write.document;
-        // A boot that can be closed writes nothing that has to stay.
-        let is_kept =
-            self.documents.held.signer.boot(author).started_ms().is_none() || document.is_site_written();
-        if !is_kept
-            || !self.documents.held.authority.allows(&self.documents.held.signer.author(author), document)
-        {
-            return Err(WriteError::Forbidden(document.clone()));
-        }
+        self.check_allowed(author, document)?;
         self.refresh_for_write(document)?;
         let version = self.documents.held.catalog.entry(document).map_or(0, |entry| entry.version);
         if let Precondition::Version(expected) = write.precondition
@@ -245,6 +239,17 @@ impl Replica {
         draft.extensions.extend(batch.map(|batch| (EXTENSION_BATCH, batch.to_vec())));
         let events = draft.events(&self.documents.held, author, write, state)?;
         Ok(Some(Drafted { author, events }))
+    }
+
+    fn check_allowed(&self, author: usize, document: &Document) -> Result<(), WriteError> {
+        let held = self.held();
+        // A boot that can be closed writes nothing that has to stay.
+        let is_kept = held.signer.boot(author).started_ms().is_none() || document.is_site_written();
+        if is_kept && held.authority.allows(&held.signer.author(author), document) {
+            Ok(())
+        } else {
+            Err(WriteError::Forbidden(document.clone()))
+        }
     }
 
     /// Writes a checkpoint of a document that this site writes: its whole state as one event, after

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use driftless_core::capability::Capability;
+use driftless_core::event::ChainId;
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
@@ -86,6 +87,36 @@ impl Engine {
             };
             is_compared && !replica.is_catching_up() && session.scopes.all_known().all(is_held)
         })
+    }
+
+    /// Returns whether the peer of a session has acknowledged a chain of a scope up to `seq`, which this node holds.
+    ///
+    /// An acceptor learns that nothing differs only from the dialler's silence. `has_peer_compared` says that the
+    /// transport knows the dialler to have finished its comparison.
+    pub fn is_acknowledged(
+        &self,
+        id: SessionId,
+        (scope, chain, seq): (&Scope, &ChainId, u64),
+        has_peer_compared: bool,
+    ) -> bool {
+        self.sessions.get(&id).is_some_and(|session| {
+            let is_compared = session.is_compared(scope)
+                && !session.scopes.awaits_answer(scope)
+                && (has_peer_compared || !session.root_differs);
+            session.shares(scope, &self.node)
+                && match session.scopes.known_of(scope) {
+                    Some(known) => is_compared && known.acked.covers(chain, seq),
+                    None => is_compared,
+                }
+        })
+    }
+
+    /// Lists the connected peers that have acknowledged a chain of a scope up to `seq`, which this node holds.
+    pub fn acknowledged_by(&self, place: (&Scope, &ChainId, u64)) -> impl Iterator<Item = &PeerInfo> {
+        let sessions = self.sessions.values();
+        sessions
+            .filter(move |session| self.is_acknowledged(session.id, place, false))
+            .map(|session| &session.peer)
     }
 
     /// Tells whether a session with a node is open. A shell does not dial it then.

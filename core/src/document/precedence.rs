@@ -1,0 +1,47 @@
+//! The order of concurrent values that transactions wrote, which is the same in every entry that they touch.
+
+use std::cmp::Reverse;
+
+use super::{DocumentState, Stamp};
+use crate::event::codec::{DecodeError, Reader, Writer};
+use crate::event::transaction::TransactionMark;
+
+impl DocumentState {
+    /// Returns the key by which a value with this stamp competes with concurrent ones. The greatest wins.
+    pub fn precedence(&self, stamp: Stamp) -> Stamp {
+        let referred = self.origins.get(&stamp.id);
+        let ranked = referred.and_then(|referred| Some((referred.mark?, &referred.origin)));
+        ranked.map_or(stamp, |(mark, origin)| mark.precedence(&origin.chain, origin.author_seq))
+    }
+
+    /// Moves the winner of each register to its front.
+    pub(super) fn sort_by_precedence(&mut self) {
+        if self.origins.values().all(|referred| referred.mark.is_none()) {
+            return;
+        }
+        let mut registers = std::mem::take(&mut self.registers);
+        for values in registers.values_mut().filter(|values| values.len() > 1) {
+            values.sort_by_cached_key(|stamped| Reverse((self.precedence(stamped.stamp), stamped.stamp)));
+        }
+        self.registers = registers;
+    }
+
+    /// Appends the marks of all origins to the packed form, or nothing if none has one.
+    pub(super) fn pack_marks(&self, writer: &mut Writer) {
+        if self.origins.values().any(|referred| referred.mark.is_some()) {
+            let unranked = TransactionMark { index: 0, rank: 0 };
+            self.origins.values().for_each(|referred| referred.mark.unwrap_or(unranked).encode(writer));
+        }
+    }
+
+    /// Reads what [`Self::pack_marks`] wrote.
+    pub(super) fn unpack_marks(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        if reader.remaining() > 0 {
+            for referred in self.origins.values_mut() {
+                let mark = TransactionMark::decode(reader).ok_or_else(|| reader.fault("transaction mark"))?;
+                referred.mark = (mark.rank > 0).then_some(mark);
+            }
+        }
+        Ok(())
+    }
+}

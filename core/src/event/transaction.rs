@@ -1,0 +1,78 @@
+//! What the events of embedded stores carry beyond register writes: transaction marks and log appends.
+//!
+//! Release 0.2.0 stores and relays both without interpreting them.
+
+use super::codec::{Reader, Writer};
+use super::{ChainId, EXTENSION_TRANSACTION, Event, Header, Operation};
+use crate::document::Stamp;
+use crate::ids::EventId;
+use crate::name::Kind;
+
+/// Code of the operation that appends a JSON value to a log. Its path only orders the appends of one event.
+pub const OPERATION_APPEND: u8 = 3;
+
+/// The membership of an event in a transaction, which is a sequence of consecutive events of one chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TransactionMark {
+    /// Number of the transaction's events before this one.
+    pub index: u64,
+    /// The rank that all values of the transaction have among concurrent values, in place of their Lamport times.
+    ///
+    /// It is 0 if each value competes by its own stamp, which is how release 0.2.0 decides.
+    pub rank: u64,
+}
+
+impl TransactionMark {
+    pub(crate) fn encode(self, writer: &mut Writer) {
+        writer.varint(self.index);
+        writer.varint(self.rank);
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(Self { index: reader.varint("transaction index").ok()?, rank: reader.varint("rank").ok()? })
+    }
+
+    /// Returns the sort key that the event at `seq` of `chain` shares with all events of its transaction.
+    pub(crate) fn precedence(self, chain: &ChainId, seq: u64) -> Stamp {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&chain.author.0).update(&chain.boot.0);
+        hasher.update(&seq.wrapping_sub(self.index).to_be_bytes());
+        Stamp { lamport: self.rank, id: EventId(*hasher.finalize().as_bytes()) }
+    }
+}
+
+impl Header {
+    /// Returns the transaction mark of an entry's event. A commit of a single event has none.
+    pub fn transaction(&self) -> Option<TransactionMark> {
+        let bytes = self.extensions.get(&EXTENSION_TRANSACTION)?;
+        TransactionMark::decode(&mut Reader::new(bytes)).filter(|_| self.document.kind() == Kind::Entry)
+    }
+}
+
+impl Operation {
+    /// Creates the operation that appends JSON text to a log. `index` orders the appends of one commit.
+    pub fn append(index: u16, json: &str) -> Self {
+        Self::Unknown {
+            code: OPERATION_APPEND,
+            path: format!("/{index:04x}"),
+            argument: json.as_bytes().into(),
+        }
+    }
+
+    /// Returns the JSON text that the operation appends to a log, if it is an append.
+    pub fn appended(&self) -> Option<&[u8]> {
+        match self {
+            Self::Unknown { code: OPERATION_APPEND, argument, .. } => Some(argument),
+            Self::Put { .. } | Self::Delete { .. } | Self::Unknown { .. } => None,
+        }
+    }
+}
+
+impl Event {
+    /// Returns whether the event only appends to a log. It changes no register, and counts only as a cause.
+    pub fn is_append(&self) -> bool {
+        self.header.document.kind() == Kind::Entry
+            && !self.operations.is_empty()
+            && self.operations.iter().all(|operation| operation.appended().is_some())
+    }
+}
