@@ -8,6 +8,7 @@ pub mod authority;
 pub mod capability;
 pub mod document;
 pub mod event;
+pub mod export;
 pub mod ids;
 pub mod json;
 pub mod log;
