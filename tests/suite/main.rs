@@ -7,6 +7,7 @@
 mod access;
 mod clusters;
 mod content;
+mod entries;
 mod fuzzing;
 mod imported;
 mod judged;

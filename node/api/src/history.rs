@@ -2,8 +2,10 @@
 //!
 //! Each entry gives the author, the node, the time, the reason, the changes, and whether the event has an
 //! effect. The kind may be singular or plural. A large write is one entry, although several events carry it.
+//! With `format=automerge`, the response is an Automerge file instead.
 
 pub(crate) mod audit;
+pub(crate) mod automerge;
 pub(crate) mod blame;
 pub(crate) mod changes;
 pub(crate) mod conflicts;
@@ -15,6 +17,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Extension, Path, State};
+use axum::http::Uri;
+use axum::response::{IntoResponse as _, Response};
 use driftless_core::document::{DocumentState, Effect, is_of_nodes};
 use driftless_core::event::{Event, Operation};
 use driftless_core::ids::EventId;
@@ -35,15 +39,16 @@ use crate::threads::blocking;
 /// Number of the newest merges whose losers a history names. Each costs a pass over the history.
 const MERGES_MAX: usize = 32;
 
-type Answer = Result<Json<Value>, StatusError>;
+type Answer = Result<Response, StatusError>;
 
 /// Serves kinds without namespaces.
 pub(crate) async fn fleet_wide(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Path((kind, name)): Path<(String, String)>,
+    uri: Uri,
 ) -> Answer {
-    history(&api, readable(&api, &caller, &kind, None, &name)?).await
+    history(&api, readable(&api, &caller, &kind, None, &name)?, &uri).await
 }
 
 /// Serves kinds with namespaces.
@@ -51,11 +56,15 @@ pub(crate) async fn namespaced(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
     Path((kind, namespace, name)): Path<(String, String, String)>,
+    uri: Uri,
 ) -> Answer {
-    history(&api, readable(&api, &caller, &kind, Some(&namespace), &name)?).await
+    history(&api, readable(&api, &caller, &kind, Some(&namespace), &name)?, &uri).await
 }
 
-async fn history(api: &Api, document: Document) -> Answer {
+async fn history(api: &Api, document: Document, uri: &Uri) -> Answer {
+    if automerge::is_requested(uri)? {
+        return automerge::export(api, document).await;
+    }
     let asked = document.clone();
     let entries = api.read(move |held| {
         let (history, state) = (held.history(&asked)?, held.attributed_state(&asked)?);
@@ -82,7 +91,8 @@ async fn history(api: &Api, document: Document) -> Answer {
         "namespace": document.namespace(),
         "name": document.name(),
         "entries": entries.iter().map(entry).collect::<Vec<Value>>(),
-    })))
+    }))
+    .into_response())
 }
 
 /// Returns for each write the paths at which it lost, with the winner.

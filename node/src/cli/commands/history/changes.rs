@@ -1,11 +1,14 @@
 //! `history` lists every change of a resource that the node holds, with author, time and reason.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use serde_json::Value;
 
 use crate::cli::client::context::Session;
 use crate::cli::client::resource_names::parse_several;
 use crate::cli::commands::fleet::trace::resource_path;
+use crate::cli::commands::history::automerge;
 use crate::cli::failure::Failure;
 use crate::cli::output::short::{dotted, short};
 use crate::cli::output::table::align;
@@ -21,6 +24,7 @@ Examples:
   driftless history profile/store-base
   driftless history profile/store-base -o wide
   driftless history profile/store-base -o yaml
+  driftless history profile/store-base --automerge store-base.automerge
 
 The oldest change comes first, in the order in which this node took the events. Times are those of the authors' \
 clocks. `audit` looks at all resources, `blame` at each line of one. `revert` takes an event back.")]
@@ -34,6 +38,9 @@ pub struct History {
     /// Print no header line
     #[arg(long)]
     pub no_headers: bool,
+    /// Write the resource with its history to an Automerge file, or to standard output for -
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["output", "no_headers"])]
+    pub automerge: Option<PathBuf>,
 }
 
 impl History {
@@ -42,7 +49,11 @@ impl History {
         let [(resource, name)] = named.as_slice() else {
             return Err(Failure::Usage("a history is of one resource".to_owned()));
         };
-        let answer = session.get(&resource_path("/v1/history", *resource, &session.namespace, name)).await?;
+        let path = resource_path("/v1/history", *resource, &session.namespace, name);
+        if let Some(file) = &self.automerge {
+            return automerge::save(session, path, file).await;
+        }
+        let answer = session.get(&path).await?;
         match Output::parse(self.output.as_deref().unwrap_or_default()) {
             Ok(output @ (Output::Table | Output::Wide)) => {
                 let lines = match output {

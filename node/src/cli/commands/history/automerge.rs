@@ -1,0 +1,35 @@
+//! `--automerge FILE` saves a resource or an entry, with its history, as an Automerge file.
+
+use std::path::Path;
+
+use crate::cli::client::context::Session;
+use crate::cli::client::query::Query;
+use crate::cli::failure::Failure;
+use crate::cli::output::print;
+use crate::cli::whole_file::WholeFile;
+
+/// The first bytes of every Automerge file.
+const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
+
+/// Downloads the export of `path` to a file, or to standard output if the file is `-`.
+pub(in crate::cli::commands) async fn save(
+    session: &Session,
+    path: Query,
+    file: &Path,
+) -> Result<(), Failure> {
+    let mut download = session.client.download(path.with("format", "automerge").as_str()).await?;
+    let mut bytes = Vec::new();
+    while let Some(chunk) = download.next().await? {
+        bytes.extend_from_slice(&chunk);
+    }
+    // Older nodes ignore the parameter, and respond with JSON.
+    if !bytes.starts_with(&MAGIC) {
+        return Err(Failure::answer("the export", "it is no Automerge file"));
+    }
+    if file == Path::new("-") {
+        return print::bytes(&bytes);
+    }
+    let mut file = WholeFile::create(file, 0o666)?;
+    file.write(&bytes)?;
+    file.finish()
+}
