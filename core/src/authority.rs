@@ -292,6 +292,11 @@ impl Authority {
         self.forks.get(scope)?.get(chain).copied()
     }
 
+    /// Returns whether a chain of a scope forks.
+    pub(crate) fn has_forks(&self, scope: &Scope) -> bool {
+        self.forks.get(scope).is_some_and(|chains| !chains.is_empty())
+    }
+
     /// Returns every forked chain with its first forked place.
     pub fn forks(&self) -> impl Iterator<Item = (&Scope, &ChainId, u64)> {
         self.forks

@@ -8,6 +8,8 @@
 //! - [`DocumentState::rebuild`] handles every other event. It executes all events, each at its own
 //!   dependencies. Automerge merges checkpoints and very wide histories, and ancestry decides the others.
 //!
+//! Entries of embedded stores also have an incremental algorithm for concurrent events, in `document/entry.rs`.
+//!
 //! A register holds one JSON value. An event supersedes the values that its author had seen in a register it
 //! writes. Values that no such event has superseded remain side by side. Removals that have not seen them
 //! remain too.
@@ -26,9 +28,11 @@ pub mod checkpoint;
 mod codec;
 mod conflict;
 mod coverage;
+pub(crate) mod entry;
 mod lattice;
 mod precedence;
 mod replay;
+mod role;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod view;
@@ -40,6 +44,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::document::checkpoint::Checkpoint;
+use crate::document::role::{Role, writes_spec};
 use crate::event::transaction::TransactionMark;
 use crate::event::{ChainId, Event, Operation};
 use crate::ids::{Author, EventId};
@@ -536,62 +541,4 @@ impl DocumentState {
         before.into_iter().for_each(|before| self.drop_unreferred(before));
         self.drop_unreferred(stamp);
     }
-}
-
-/// The result of executing an event.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Role {
-    /// Executes the event's operations.
-    Operations,
-    /// The event is a checkpoint and replaces everything that it covers.
-    Checkpoint(Box<Checkpoint>),
-    /// The event changes nothing, but replicas may have pruned the events that it covers.
-    Covering(Box<Checkpoint>),
-    /// The event changes nothing until an upgrade of this software.
-    Unknown { version: u32 },
-    /// The event changes nothing.
-    Void,
-}
-
-impl Role {
-    fn of(event: &Event, effect: Effect) -> Self {
-        let checkpoint = || Checkpoint::in_event(event);
-        if event.header().incarnation == 0 {
-            return Self::Void;
-        }
-        match effect {
-            Effect::Effective => {}
-            Effect::Withdrawn => {
-                return checkpoint().map_or(Self::Void, |checkpoint| Self::Covering(Box::new(checkpoint)));
-            }
-            Effect::Void | Effect::Forked => return Self::Void,
-        }
-        if event.needs_newer_version() {
-            let version = event.header().schema.max(crate::event::SCHEMA_VERSION + 1);
-            return Self::Unknown { version };
-        }
-        match checkpoint() {
-            Some(checkpoint) => Self::Checkpoint(Box::new(checkpoint)),
-            None if event.is_append() => Self::Void,
-            None => Self::Operations,
-        }
-    }
-
-    fn is_executed(&self) -> bool {
-        matches!(self, Self::Operations | Self::Checkpoint(_))
-    }
-
-    fn operations<'e>(&self, event: &'e Event) -> &'e [Operation] {
-        match self {
-            Self::Operations => event.operations(),
-            Self::Checkpoint(_) | Self::Covering(_) | Self::Unknown { .. } | Self::Void => &[],
-        }
-    }
-}
-
-/// Returns whether an event writes `/spec` or any path under it.
-fn writes_spec(event: &Event) -> bool {
-    event.operations().iter().any(|operation| {
-        operation.path().strip_prefix("/spec").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    })
 }

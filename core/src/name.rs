@@ -196,6 +196,11 @@ impl Document {
         Self { kind, namespace: namespace.into(), name: prefix.into() }
     }
 
+    /// Returns a document of the same kind and namespace, without checking the name.
+    pub(crate) fn sibling(&self, name: &str) -> Self {
+        Self { kind: self.kind, namespace: Arc::clone(&self.namespace), name: name.into() }
+    }
+
     /// Returns the kind.
     pub fn kind(&self) -> Kind {
         self.kind

@@ -11,7 +11,7 @@ use super::{Role, Stamped};
 use crate::event::Operation;
 
 /// Most lanes of a clock. A history needs about as many as it has concurrent branches.
-const LANES_MAX: usize = 64;
+pub(super) const LANES_MAX: usize = 64;
 
 /// Returns what stands in each register, of the steps that are shown.
 ///
@@ -20,7 +20,7 @@ pub(super) fn standing(history: &History<'_>, is_shown: impl Fn(&Step<'_>) -> bo
     let mut clocks = Clocks::default();
     let mut unseen: BTreeMap<&str, Vec<(usize, &Operation)>> = BTreeMap::new();
     for (index, step) in history.steps.iter().enumerate() {
-        clocks.add(&step.dependencies)?;
+        clocks.add(&step.dependencies, LANES_MAX)?;
         match step.role {
             _ if !is_shown(step) => continue,
             Role::Checkpoint(_) => return None,
@@ -56,8 +56,8 @@ pub(super) fn standing(history: &History<'_>, is_shown: impl Fn(&Step<'_>) -> bo
 }
 
 /// The steps in lanes. Each step of a lane has seen the one before it.
-#[derive(Default)]
-struct Clocks {
+#[derive(Debug, Default)]
+pub(super) struct Clocks {
     /// The number of steps in each lane.
     lengths: Vec<usize>,
     /// For each step: its lane, and how many steps of each lane it has seen, itself included.
@@ -66,7 +66,7 @@ struct Clocks {
 
 impl Clocks {
     /// Adds the next step to the first lane that it has seen whole. Returns `None` if there are too many lanes.
-    fn add(&mut self, dependencies: &[usize]) -> Option<()> {
+    pub(super) fn add(&mut self, dependencies: &[usize], lanes_max: usize) -> Option<()> {
         let mut clock = vec![0; self.lengths.len()];
         for dependency in dependencies {
             let seen = clock.iter_mut().zip(&self.steps[*dependency].1);
@@ -74,7 +74,7 @@ impl Clocks {
         }
         let lane = match clock.iter().zip(&self.lengths).position(|(seen, length)| seen == length) {
             Some(lane) => lane,
-            None if clock.len() == LANES_MAX => return None,
+            None if clock.len() == lanes_max => return None,
             None => {
                 clock.push(0);
                 self.lengths.push(0);
@@ -88,7 +88,7 @@ impl Clocks {
     }
 
     /// Returns whether step `later` has seen step `earlier`, or is that step.
-    fn has_seen(&self, later: usize, earlier: usize) -> bool {
+    pub(super) fn has_seen(&self, later: usize, earlier: usize) -> bool {
         let (lane, clock) = &self.steps[earlier];
         self.steps[later].1.get(*lane).is_some_and(|seen| *seen >= clock[*lane])
     }

@@ -24,8 +24,16 @@ const ENTRIES_MAX: usize = u32::MAX as usize;
 impl DocumentState {
     /// Appends the packed form of the state.
     pub(crate) fn pack(&self, writer: &mut Writer) {
+        self.pack_with(writer, &mut |writer, chain| {
+            writer.fixed(&chain.author.0);
+            writer.fixed(&chain.boot.0);
+        });
+    }
+
+    /// Appends the packed form with another encoding of chains.
+    pub(crate) fn pack_with(&self, writer: &mut Writer, write_chain: &mut dyn FnMut(&mut Writer, &ChainId)) {
         let tables = Tables::of(self);
-        tables.write(writer);
+        tables.write(writer, write_chain);
         writer.varint(self.lamport);
         writer.varint(self.kept.events);
         writer.varint(self.kept.bytes);
@@ -54,9 +62,17 @@ impl DocumentState {
 
     /// Decodes the packed form, up to the end of the reader.
     pub(crate) fn unpack(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let chains = read_list(reader, "chains", |reader| {
+        Self::unpack_with(reader, &|reader| {
             Ok(ChainId { author: Author(reader.fixed("author")?), boot: Boot(reader.fixed("boot")?) })
-        })?;
+        })
+    }
+
+    /// Decodes what [`Self::pack_with`] wrote.
+    pub(crate) fn unpack_with(
+        reader: &mut Reader<'_>,
+        read_chain: &dyn Fn(&mut Reader<'_>) -> Result<ChainId, DecodeError>,
+    ) -> Result<Self, DecodeError> {
+        let chains = read_list(reader, "chains", read_chain)?;
         let notes = read_list(reader, "notes", |reader| Ok(Arc::from(reader.text(ENTRIES_MAX, "note")?)))?;
         let mut events = read_list(reader, "events", |reader| read_event(reader, &chains, &notes))?;
         let lamport = reader.varint("lamport")?;
@@ -137,12 +153,9 @@ impl<'s> Tables<'s> {
         }
     }
 
-    fn write(&self, writer: &mut Writer) {
+    fn write(&self, writer: &mut Writer, write_chain: &mut dyn FnMut(&mut Writer, &ChainId)) {
         writer.varint(self.chains.len() as u64);
-        for chain in self.chains.keys() {
-            writer.fixed(&chain.author.0);
-            writer.fixed(&chain.boot.0);
-        }
+        self.chains.keys().for_each(|chain| write_chain(writer, chain));
         writer.varint(self.notes.len() as u64);
         self.notes.keys().for_each(|note| writer.text(note));
         writer.varint(self.origins.len() as u64);

@@ -152,6 +152,11 @@ impl Scope {
         }
     }
 
+    /// Returns whether the scope is a collection of entries.
+    pub fn is_entries(&self) -> bool {
+        self.rank == Rank::Entries
+    }
+
     /// Returns whether the scope belongs to one site: its own documents, or the entries of its programs.
     pub fn belongs_to(&self, namespace: &str, site: &str) -> bool {
         let owner = match self.kind() {

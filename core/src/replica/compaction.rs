@@ -56,6 +56,7 @@ impl Replica {
             return self.settle_some();
         }
         self.documents.held.catalog.drop_written_states();
+        self.documents.held.entries.drop_caches();
         Ok(false)
     }
 

@@ -4,6 +4,7 @@
 
 pub(super) mod change_feed;
 pub(super) mod closings;
+mod entries;
 mod execution;
 mod key_statements;
 pub(super) mod named_branches;
@@ -58,7 +59,7 @@ impl Documents {
     /// A document's view with what the replica knows by now. `None` if the document does not exist or is deleted.
     pub(super) fn get(&self, document: &Document) -> Result<Option<View>, StoreError> {
         if self.is_outdated(document) {
-            Ok(View::if_exists(&self.held.catalog, document, &*self.held.load_anew(document)?))
+            Ok(View::if_exists(document, &*self.held.load_anew(document)?, self.held.version_of(document)?))
         } else {
             self.held.get_executed(document)
         }
@@ -84,7 +85,8 @@ impl Documents {
                     histories.extend(self.held.histories(&scope, &part.into_iter().collect())?);
                 }
                 let history = histories.remove(document).unwrap_or_default();
-                View::if_exists(&self.held.catalog, document, &*self.held.executed_anew(document, &history)?)
+                let state = self.held.executed_anew(document, &history)?;
+                View::if_exists(document, &state, self.held.version_of(document)?)
             } else {
                 self.held.get_executed(document)?
             };
@@ -107,7 +109,7 @@ impl Documents {
     ///
     /// It settles at least [`SETTLE_SIZE`], and twice what it committed. So the tail shrinks.
     pub(super) fn settle_after(&mut self, committed: Size) -> Result<(), StoreError> {
-        if self.held.log.is_tail_long(self.held.catalog.dirty_documents()) {
+        if self.held.log.is_tail_long(self.held.catalog.dirty_documents() + self.held.entries.dirty_len()) {
             let _step = tracing::trace_span!("log").entered();
             let events = SETTLE_SIZE.events.max(committed.events.saturating_mul(2));
             let bytes = SETTLE_SIZE.bytes.max(committed.bytes.saturating_mul(2));
@@ -162,7 +164,7 @@ impl Documents {
 
     /// The replica has not executed a document yet with what it knows of those who wrote it.
     pub(super) fn is_outdated(&self, document: &Document) -> bool {
-        self.projection.is_outdated(&self.held.catalog, document)
+        self.projection.is_outdated(&self.held, document)
     }
 
     /// The replica shows peers and watches what it staged. Returns the scopes that grew.

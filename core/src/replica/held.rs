@@ -4,6 +4,7 @@
 
 pub(super) mod catalog;
 pub(super) mod damage;
+pub(super) mod entries;
 pub(super) mod evict;
 pub(super) mod history;
 pub(super) mod missing;
@@ -24,6 +25,7 @@ use crate::ids::{Author, Boot, FleetId};
 use crate::log::Log;
 use crate::name::Scope;
 use crate::replica::held::catalog::Catalog;
+use crate::replica::held::entries::EntryTable;
 use crate::replica::held::missing::Missing;
 use crate::replica::held::provisional::Provisional;
 use crate::replica::held::signer::{OWN, Signer};
@@ -37,6 +39,8 @@ pub(super) struct Held<S: ?Sized = dyn Store> {
     pub(super) authority: Authority,
     /// Scopes and documents.
     pub(super) catalog: Catalog,
+    /// The entries of embedded stores, which the catalog does not list.
+    pub(super) entries: EntryTable,
     /// The replica misses these events.
     pub(super) missing: Missing,
     /// Events that are not yet known to belong to a complete state.
@@ -60,6 +64,7 @@ impl Held {
                 }
             }
         }
+        self.open_entries()?;
         self.catalog
             .index_labels()
             .map_err(|error| StoreError::Damaged { key: None, reason: error.to_string() })

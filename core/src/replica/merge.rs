@@ -304,6 +304,10 @@ impl Admission {
         let entry = Entry::new(first, places, stored).expect("a record that was just decoded has a chain");
         documents.held.catalog.advance(&scope, chain, last);
         documents.feed.stage_scope(&scope);
+        // Applying a concurrent event of an entry reads the entry's earlier events, also those of this group.
+        if scope.is_entries() {
+            documents.held.log.stage(scope.clone(), entry.clone());
+        }
         for event in group.events().filter(|event| event.header().author_seq > held) {
             merged.accepted += 1;
             merged.void += u64::from(!documents.held.authority.effect_of(event).is_effective());
@@ -312,7 +316,9 @@ impl Admission {
         self.strays.served(&scope);
         self.aside.waiting.meet_place(&scope, chain, last.seq);
         group.items().iter().for_each(|item| self.aside.waiting.meet_event(&item.id()));
-        documents.held.log.stage(scope, entry);
+        if !scope.is_entries() {
+            documents.held.log.stage(scope, entry);
+        }
         if last.seq < group.last_seq() {
             self.meet_gap(documents, trailing_gap(&group, last));
         }

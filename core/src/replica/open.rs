@@ -7,6 +7,7 @@ use crate::replica::documents::{Documents, reexecution};
 use crate::replica::held::catalog::Catalog;
 use crate::replica::held::catalog::scope::{decode_record, fleet_record};
 use crate::replica::held::damage::Damage;
+use crate::replica::held::entries::EntryTable;
 use crate::replica::held::missing::Missing;
 use crate::replica::held::provisional::Provisional;
 use crate::replica::held::signer::Signer;
@@ -36,6 +37,7 @@ impl<S: Store> Replica<S> {
             fleet: config.fleet,
             authority: Authority::new(config.fleet),
             catalog: Catalog::new(scopes),
+            entries: EntryTable::default(),
             missing: Missing::default(),
             provisional: Provisional::default(),
             signer: Signer::new(config.key.clone(), config.boot),

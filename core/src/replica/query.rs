@@ -1,10 +1,14 @@
 //! Reading: views, lists, history, changes. Nothing here loads automerge.
+//!
+//! Memory lists no entries of embedded stores. For [`Kind::Entry`], the methods that name or count documents
+//! therefore scan the store, and log a failure if they cannot return it.
 
 pub(super) mod as_of;
 pub(super) mod entries;
 pub(super) mod revisions;
 pub(super) mod writes;
 
+use std::cmp::Reverse;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -54,6 +58,8 @@ impl Replica {
     }
 
     /// The replica has yet to execute so many documents with what it knows of those who wrote them.
+    ///
+    /// A scope of entries counts as one document, so the call reads nothing.
     pub fn outdated(&self) -> usize {
         self.documents.outdated()
     }
@@ -66,6 +72,10 @@ impl Replica {
 
     /// The [`View::version`] of a document, without reading it. `None` if it does not exist or is deleted.
     pub fn version(&self, document: &Document) -> Option<u64> {
+        if document.kind() == Kind::Entry {
+            let record = or_logged(self.held().load_entry(document))?;
+            return record.state.is_live().then_some(record.version);
+        }
         self.held().catalog.entry(document).filter(|entry| !entry.deleted).map(|entry| entry.version)
     }
 
@@ -91,7 +101,8 @@ impl Replica {
     }
 
     /// The events of a document in the order in which this replica took them, staged ones included;
-    /// those that a checkpoint covers may be gone. Costs a scan of the scope's log.
+    /// those that a checkpoint covers may be gone. Costs a scan of the scope's log, or for an entry the
+    /// groups of its events.
     pub fn history(&self, document: &Document) -> Result<Vec<HistoryEntry>, StoreError> {
         self.held().history(document)
     }
@@ -114,32 +125,52 @@ impl Replica {
 
     /// The names of the documents that [`Replica::list`] would list, without reading them.
     pub fn names(&self, kind: Kind, namespace: Option<&str>, labels: &LabelSelector) -> Vec<Document> {
-        self.held().catalog.select(kind, namespace, labels)
+        or_logged(self.held().select(kind, namespace, labels))
     }
 
     /// The documents of a kind and namespace whose names begin with `prefix`, by name. Costs what it returns.
     pub fn names_with_prefix(&self, kind: Kind, namespace: &str, prefix: &str) -> Vec<Document> {
+        if kind == Kind::Entry {
+            return or_logged(self.held().select_entries(Some(namespace), prefix, &LabelSelector::new()));
+        }
         self.held().catalog.with_prefix(kind, namespace, prefix)
     }
 
     /// Up to `limit` documents of a kind that follow a namespace and a name, by both. Costs what it returns.
     pub fn names_after(&self, kind: Kind, namespace: &str, name: &str, limit: usize) -> Vec<Document> {
+        if kind == Kind::Entry {
+            return or_logged(self.entry_names_after(namespace, name, limit));
+        }
         self.held().catalog.labels.after(kind, namespace, name).take(limit).cloned().collect()
     }
 
     /// The number of documents of a kind, in all namespaces.
     pub fn count(&self, kind: Kind) -> usize {
+        if kind == Kind::Entry {
+            let mut count = 0;
+            or_logged(
+                self.held()
+                    .visit_entries(None, "", &mut |_, record| count += usize::from(record.state.is_live())),
+            );
+            return count;
+        }
         self.held().catalog.labels.count(kind)
     }
 
     /// The number of documents in a scope, deleted ones included.
     pub fn documents_in(&self, scope: &Scope) -> usize {
+        if scope.is_entries() {
+            return or_logged(self.entries_in(scope));
+        }
         self.held().catalog.scope(scope).map_or(0, |state| state.documents.len())
     }
 
     /// Documents with conflicts, by kind, namespace and name, without reading those that have none.
     pub fn conflicted(&self) -> Vec<Document> {
-        self.held().catalog.conflicted()
+        let mut conflicted = self.held().catalog.conflicted();
+        conflicted.extend(or_logged(self.held().conflicted_entries(None, "")));
+        conflicted.sort_unstable();
+        conflicted
     }
 
     /// The documents of some kinds that changed last, newest first, each with the position of its last event.
@@ -147,7 +178,21 @@ impl Replica {
     /// Lists at most `limit`, deleted ones included. Reads nothing, but looks at every document of these
     /// kinds.
     pub fn last_changed(&self, kinds: &[Kind], limit: usize) -> Vec<(u64, Document)> {
-        self.held().catalog.last_changed(kinds, limit)
+        let mut newest = self.held().catalog.last_changed(kinds, limit);
+        if kinds.contains(&Kind::Entry) {
+            let keep_newest = |newest: &mut Vec<(u64, Document)>| {
+                newest.sort_by_key(|(position, _)| Reverse(*position));
+                newest.truncate(limit);
+            };
+            or_logged(self.held().visit_entries(None, "", &mut |document, record| {
+                newest.push((record.version, document));
+                if newest.len() / 2 > limit {
+                    keep_newest(&mut newest);
+                }
+            }));
+            keep_newest(&mut newest);
+        }
+        newest
     }
 
     /// Up to `limit` changes after a position, oldest first.
@@ -216,4 +261,12 @@ impl Replica {
         self.poisoned_by(executed)?;
         Ok(self.documents.has_outdated())
     }
+}
+
+/// Returns the result of a query that cannot report a failure of the store, or an empty one.
+fn or_logged<T: Default>(result: Result<T, StoreError>) -> T {
+    result.unwrap_or_else(|error| {
+        tracing::error!(%error, "entries cannot be read");
+        T::default()
+    })
 }

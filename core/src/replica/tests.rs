@@ -6,6 +6,7 @@ mod bounded_history;
 mod cloned_node;
 mod concurrent_edits;
 mod encodings;
+mod entries;
 mod forks;
 mod large_writes;
 mod malformed_events;

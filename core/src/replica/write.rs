@@ -228,7 +228,7 @@ impl Replica {
         let document = &write.document;
         self.check_allowed(author, document)?;
         self.refresh_for_write(document)?;
-        let version = self.documents.held.catalog.entry(document).map_or(0, |entry| entry.version);
+        let version = self.documents.held.version_of(document)?;
         if let Precondition::Version(expected) = write.precondition
             && expected != version
         {

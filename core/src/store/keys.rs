@@ -6,6 +6,7 @@
 //! | `p` | the highest assigned position |
 //! | `s SCOPE` | a scope: its vector and its documents |
 //! | `d SCOPE 0 KIND NAME` | the state of a document |
+//! | `d SCOPE 0 TABLE …` | an index of a scope of entries: see [`EntryIndex`] |
 //! | `t LAST` | a record of the log's unsettled tail, by its last position |
 //! | `r SCOPE 0 LAST` | a run of a scope's settled log, by its last position |
 //! | `e` | documents that wait for their re-execution |
@@ -18,7 +19,7 @@
 //! | `xs SCOPE` | mark: the scope's log is being quarantined from a position on |
 //! | `xa` | mark: all scopes are being rebuilt from their logs |
 
-use crate::name::{Document, Scope};
+use crate::name::{Document, Kind, Scope};
 
 /// The first key of a range, and the first key after it.
 pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
@@ -68,8 +69,38 @@ impl PerScope {
 
 /// Returns the key of a document's record.
 pub(crate) fn document(document: &Document) -> Vec<u8> {
-    let scope = document.scope();
-    [b"d", scope.as_str().as_bytes(), &[0, document.kind() as u8], document.name().as_bytes()].concat()
+    document_in(&document.scope(), document.kind(), document.name())
+}
+
+/// Returns the key of a document's record, or a bound among such keys.
+pub(crate) fn document_in(scope: &Scope, kind: Kind, name: &str) -> Vec<u8> {
+    [b"d", scope.as_str().as_bytes(), &[0, kind as u8], name.as_bytes()].concat()
+}
+
+/// The indexes of a scope of entries. Their codes follow those of all kinds, so their keys follow the documents.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum EntryIndex {
+    /// `NAME 0 LAST`: older log positions of an entry's events, by the last of them.
+    Positions = 0xf0,
+    /// `TERM NAME`: an entry that has a label or a conflict.
+    Terms = 0xf1,
+    /// `NUMBER`: a chain to which the records of entries refer by this number.
+    Chains = 0xf2,
+}
+
+impl EntryIndex {
+    /// Returns the key that consists of these parts.
+    pub(crate) fn key(self, scope: &Scope, parts: &[&[u8]]) -> Vec<u8> {
+        let mut key = within(b"d", scope).0;
+        key.push(self as u8);
+        parts.iter().for_each(|part| key.extend_from_slice(part));
+        key
+    }
+
+    /// Returns the range of all keys of the index.
+    pub(crate) fn all(self, scope: &Scope) -> KeyRange {
+        with_prefix(&self.key(scope, &[]))
+    }
 }
 
 /// Returns the range of the keys of a scope's documents.

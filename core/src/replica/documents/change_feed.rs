@@ -61,6 +61,14 @@ impl ChangeFeed {
         self.staged.push(change);
     }
 
+    /// Drops the oldest staged changes that the next commit could not keep anyway.
+    pub(in crate::replica) fn limit_staged(&mut self) {
+        if self.staged.len() > 2 * CHANGES_MAX {
+            // One more than fit, so that publishing them expires the watches that would miss the dropped ones.
+            self.staged.drain(..self.staged.len() - CHANGES_MAX - 1);
+        }
+    }
+
     /// The replica stages that a scope grew.
     pub(in crate::replica) fn stage_scope(&mut self, scope: &Scope) {
         if !self.staged_scopes.contains(scope) {

@@ -6,7 +6,7 @@ use crate::document::DocumentState;
 use crate::event::Event;
 use crate::event::version_vector::Head;
 use crate::ids::EventId;
-use crate::name::{Document, Scope};
+use crate::name::{Document, Kind, Scope};
 use crate::replica::documents::Documents;
 use crate::replica::held::history::HistoryEntry;
 use crate::store::StoreError;
@@ -15,6 +15,9 @@ impl Documents {
     /// The replica has to execute every document of a scope from all its events.
     pub(super) fn rebuild_scope(&mut self, scope: &Scope) {
         let position = self.held.log.assigned();
+        if scope.is_entries() {
+            return self.projection.outdate_scope(scope, position);
+        }
         let Some(state) = self.held.catalog.scope(scope) else { return };
         self.projection.rebuild_each(state.listed(scope).map(|(document, _)| (document, position)));
     }
@@ -28,6 +31,9 @@ impl Documents {
         position: u64,
     ) -> Result<(), StoreError> {
         let document = &event.header().document;
+        if document.kind() == Kind::Entry {
+            return self.execute_entry(event, position);
+        }
         self.learn(event, position)?;
         let effect = self.held.authority.effect_of(event);
         self.projection.note_author(&self.held.authority, &event.header().chain.author);
@@ -90,7 +96,11 @@ impl Documents {
             let mut histories = self.held.histories(&scope, &wanted)?;
             for (document, position) in part {
                 let history = histories.remove(&document).unwrap_or_default();
-                self.rebuild_document(&document, &history, position)?;
+                if scope.is_entries() {
+                    self.rebuild_entry(&document, &history, position)?;
+                } else {
+                    self.rebuild_document(&document, &history, position)?;
+                }
             }
         }
         self.begin_walks()
@@ -124,7 +134,8 @@ impl Documents {
             self.projection.rebuild_each(listed);
         }
         self.held.catalog.drop_states();
-        self.rebuild_documents()
+        self.rebuild_documents()?;
+        self.rebuild_all_entries()
     }
 
     /// The replica shows a document as an event at `position` changed it.

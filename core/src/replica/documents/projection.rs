@@ -8,7 +8,6 @@ use crate::name::{Document, Scope};
 use crate::replica::documents::REBUILT_TOGETHER;
 use crate::replica::documents::reexecution::{Cause, Walks};
 use crate::replica::held::Held;
-use crate::replica::held::catalog::Catalog;
 
 /// The replica keeps here which documents it has to execute from all their events.
 #[derive(Debug)]
@@ -55,8 +54,8 @@ impl Projection {
     }
 
     /// The replica has not executed a document yet with what it knows of those who wrote it.
-    pub(in crate::replica) fn is_outdated(&self, catalog: &Catalog, document: &Document) -> bool {
-        self.walks.is_outdated(catalog, document)
+    pub(in crate::replica) fn is_outdated(&self, held: &Held, document: &Document) -> bool {
+        self.walks.is_outdated(held, document)
     }
 
     /// A key counts otherwise since `position`. So may all that it wrote, or others whose standing rests on

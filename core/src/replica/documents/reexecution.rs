@@ -15,7 +15,7 @@
 //! same.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -26,15 +26,19 @@ use crate::ids::Author;
 use crate::log::Size;
 use crate::name::{Document, Kind, Scope};
 use crate::replica::documents::{Documents, REBUILT_TOGETHER};
+use crate::replica::held::Held;
 use crate::replica::held::catalog::scope::{DocumentEntry, ScopeState, decode_record, encode_record};
 use crate::replica::held::catalog::{Catalog, document_in};
 use crate::replica::held::damage::Damage;
-use crate::store::{Batch, Store, StoreError, keys};
+use crate::replica::held::entries::{EntryRecord, NameRange};
+use crate::store::{Batch, Order, Store, StoreError, keys};
 
 /// Most documents that the commit executes which learns of something; the others wait for their turn.
 pub(in crate::replica) const DOCUMENTS_AT_ONCE: usize = 64;
 /// Most documents that one step executes.
 const DOCUMENTS_PER_STEP: usize = 64;
+/// Records of unaffected entries that a walk reads for the cost of executing one document.
+const SKIPPED_PER_DOCUMENT: usize = 16;
 
 /// Version of the encoding of walks. The order of scopes is part of it: how far a walk has come is said in it.
 const WALKS_VERSION: u8 = 1;
@@ -52,6 +56,15 @@ pub(in crate::replica) enum Cause {
 
 /// Where a document stands in the order of a walk.
 type Place = (Scope, (Kind, String));
+
+/// The next documents of a walk, all of one scope.
+struct Part {
+    documents: Vec<Document>,
+    /// The last document that the walk has looked at.
+    last: Place,
+    /// The work, counted in documents.
+    cost: usize,
+}
 
 /// The documents that one cause makes outdated, as far as they are not done.
 #[derive(Debug)]
@@ -98,6 +111,50 @@ impl Walk {
         let is_ahead = self.done.as_ref().is_none_or(|(done, last)| (done, last) < (scope, key));
         !self.is_over && version < self.below && is_ahead
     }
+
+    /// Returns whether the cause can change an entry. No change of a key's rights changes the state of a log.
+    fn affects(&self, cause: &Cause, record: &EntryRecord) -> bool {
+        let is_written = || record.state.seen().iter().any(|(chain, _)| self.authors.contains(&chain.author));
+        record.version < self.below && (!matches!(cause, Cause::Key(_)) || (!record.is_log && is_written()))
+    }
+
+    /// Returns the next outdated documents of a scope that the catalog lists.
+    fn next_listed(&self, scope: &Scope, state: &ScopeState, documents_max: usize) -> Option<Part> {
+        let waiting = state.documents.iter().filter(|(key, entry)| self.awaits(scope, key, entry.version));
+        let part: Vec<&(Kind, String)> = waiting.map(|(key, _)| key).take(documents_max).collect();
+        let last = (scope.clone(), (*part.last()?).clone());
+        let documents = part.iter().filter_map(|(kind, name)| document_in(scope, *kind, name).ok());
+        Some(Part { documents: documents.collect(), last, cost: part.len() })
+    }
+
+    /// Returns the next outdated entries of a scope, among a bounded number of records.
+    fn next_entries(
+        &self,
+        cause: &Cause,
+        held: &Held,
+        scope: &Scope,
+        documents_max: usize,
+    ) -> Result<Option<Part>, StoreError> {
+        let done = self.done.as_ref().filter(|(done, _)| done == scope).map(|(_, (_, name))| name.as_str());
+        let (mut documents, mut last, mut read) = (vec![], None, 0);
+        let cost = |documents: &Vec<Document>, read: usize| documents.len().max(read / SKIPPED_PER_DOCUMENT);
+        held.scan_entries(scope, &NameRange::after(done), Order::Ascending, &mut |document, record| {
+            if record.is_none_or(|record| self.affects(cause, &record)) {
+                documents.push(document.clone());
+            }
+            (last, read) = (Some(document), read + 1);
+            if cost(&documents, read) < documents_max {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        Ok(last.map(|last| Part {
+            cost: cost(&documents, read),
+            documents,
+            last: (scope.clone(), (Kind::Entry, last.name().to_owned())),
+        }))
+    }
 }
 
 impl Walks {
@@ -132,7 +189,7 @@ impl Walks {
         self.walks.is_empty()
     }
 
-    /// The replica has yet to execute so many documents.
+    /// The replica has yet to execute so many documents. A scope of entries counts as one.
     pub(in crate::replica) fn outdated(&self, catalog: &Catalog) -> usize {
         if self.walks.values().all(|walk| walk.is_over) {
             return 0;
@@ -145,6 +202,9 @@ impl Walks {
             };
             if walks.is_empty() {
                 0
+            } else if scope.is_entries() {
+                let is_ahead = |walk: &&Walk| walk.done.as_ref().is_none_or(|(done, _)| done <= scope);
+                usize::from(walks.iter().any(|walk| !walk.is_over && is_ahead(walk)))
             } else {
                 let listed = state.documents.iter().map(|(key, entry)| (key, entry.version));
                 listed.filter(|listed| is_outdated(*listed)).count()
@@ -154,13 +214,24 @@ impl Walks {
     }
 
     /// A walk has yet to come to a document.
-    pub(in crate::replica) fn is_outdated(&self, catalog: &Catalog, document: &Document) -> bool {
+    pub(in crate::replica) fn is_outdated(&self, held: &Held, document: &Document) -> bool {
         if self.is_empty() {
             return false;
         }
         let scope = document.scope();
         let key = (document.kind(), document.name().to_owned());
-        let Some(state) = catalog.scope(&scope) else { return false };
+        let Some(state) = held.catalog.scope(&scope) else { return false };
+        if scope.is_entries() {
+            let mut walks = self.walks.iter();
+            return walks.any(|(cause, walk)| {
+                // An unreadable record is rebuilt from the log, which is right for an outdated entry too.
+                let is_affected = || {
+                    let record = held.entry_record(document);
+                    record.map_or(true, |record| record.is_some_and(|record| walk.affects(cause, &record)))
+                };
+                walk.awaits(&scope, &key, 0) && walk.concerns(cause, &scope, state) && is_affected()
+            });
+        }
         let Some(version) = state.documents.get(&key).map(|entry| entry.version) else { return false };
         let mut walks = self.walks.iter();
         walks.any(|(cause, walk)| walk.awaits(&scope, &key, version) && walk.concerns(cause, &scope, state))
@@ -194,22 +265,24 @@ impl Walks {
     /// The next outdated documents of a walk, all of one scope, and the last that it has then come to.
     fn next_part(
         &self,
-        catalog: &Catalog,
+        held: &Held,
         cause: &Cause,
         documents_max: usize,
-    ) -> Option<(Scope, Vec<Document>, (Kind, String))> {
-        let walk = self.walks.get(cause)?;
+    ) -> Result<Option<Part>, StoreError> {
+        let Some(walk) = self.walks.get(cause) else { return Ok(None) };
         let from = walk.done.as_ref().map_or(Bound::Unbounded, |(scope, _)| Bound::Included(scope));
-        let mut scopes =
-            catalog.scopes_from(from).filter(|(scope, state)| walk.concerns(cause, scope, state));
-        scopes.find_map(|(scope, state)| {
-            let waiting =
-                state.documents.iter().filter(|(key, entry)| walk.awaits(scope, key, entry.version));
-            let part: Vec<&(Kind, String)> = waiting.map(|(key, _)| key).take(documents_max).collect();
-            let last = part.last().map(|last| (*last).clone())?;
-            let documents = part.iter().filter_map(|(kind, name)| document_in(scope, *kind, name).ok());
-            Some((scope.clone(), documents.collect(), last))
-        })
+        let scopes = held.catalog.scopes_from(from);
+        for (scope, state) in scopes.filter(|(scope, state)| walk.concerns(cause, scope, state)) {
+            let part = if scope.is_entries() {
+                walk.next_entries(cause, held, scope, documents_max)?
+            } else {
+                walk.next_listed(scope, state, documents_max)
+            };
+            if part.is_some() {
+                return Ok(part);
+            }
+        }
+        Ok(None)
     }
 
     /// A walk has come to a place, or is over.
@@ -325,13 +398,12 @@ impl Documents {
         while left > 0
             && let Some(cause) = self.projection.walks.under_way()
         {
-            let part =
-                self.projection.walks.next_part(&self.held.catalog, &cause, left.min(REBUILT_TOGETHER));
-            if let Some((scope, documents, _)) = &part {
-                left -= documents.len();
+            let part = self.projection.walks.next_part(&self.held, &cause, left.min(REBUILT_TOGETHER))?;
+            if let Some(Part { documents, last: (scope, _), cost }) = &part {
+                left -= cost;
                 self.execute_part(scope, documents, &mut position)?;
             }
-            self.projection.walks.advance(&cause, part.map(|(scope, _, last)| (scope, last)));
+            self.projection.walks.advance(&cause, part.map(|part| part.last));
         }
         Ok(())
     }
@@ -346,6 +418,10 @@ impl Documents {
         let mut histories = self.held.histories(scope, &documents.iter().collect())?;
         for document in documents {
             let history = histories.remove(document).unwrap_or_default();
+            if scope.is_entries() {
+                self.reexecute_entry(document, &history, position)?;
+                continue;
+            }
             let events = history.iter().map(|row| (&*row.event, row.effect));
             let state = match DocumentState::rebuild_from(self.held.catalog.past(document), events) {
                 Ok(state) => state,

@@ -13,6 +13,9 @@ const READ_BYTES: usize = 1 << 20;
 impl Documents {
     /// The replica reads what its records tell, and executes what none tells yet.
     pub(in crate::replica) fn resume(&mut self, damage: &Damage, is_anew: bool) -> Result<(), StoreError> {
+        for scope in damage.scopes.iter().filter(|scope| scope.is_entries()) {
+            self.held.clear_entries(scope)?;
+        }
         self.held.index()?;
         self.named.look_at_forks(&self.held, false, |_, _| true);
         self.projection.resume(&self.held);
@@ -66,6 +69,10 @@ impl Documents {
     /// The replica learns scopes whose record is damaged from their logs.
     fn relearn(&mut self, damage: &Damage, is_anew: bool) -> Result<(), StoreError> {
         for scope in &damage.scopes {
+            if scope.is_entries() {
+                self.relearn_entries(scope)?;
+                continue;
+            }
             let settled = self.held.catalog.scope(scope).map_or(0, |state| state.settled);
             self.replay_settled(scope, settled)?;
             self.held.catalog.note_rebuilt(scope);
@@ -79,6 +86,16 @@ impl Documents {
         Ok(())
     }
 
+    /// Rebuilds the cleared records of a scope of entries from its settled log, in bounded memory.
+    ///
+    /// The scope's own record is written last, so an interrupted rebuild starts over.
+    pub(in crate::replica) fn relearn_entries(&mut self, scope: &Scope) -> Result<(), StoreError> {
+        let settled = self.held.catalog.scope(scope).map_or(0, |state| state.settled);
+        self.replay_settled(scope, settled)?;
+        self.flush_entries(scope)?;
+        self.held.write_scope(scope, settled)
+    }
+
     /// The replica executes what a scope's log holds up to a position, unless it did before.
     fn replay_settled(&mut self, scope: &Scope, settled: u64) -> Result<(), StoreError> {
         let mut after = 0;
@@ -86,6 +103,7 @@ impl Documents {
             let read = self.held.log.read(scope, after, READ_BYTES)?;
             for entry in read.entries.iter().filter(|entry| entry.last <= settled) {
                 self.replay_entry(scope, entry)?;
+                self.limit_dirty_entries(scope)?;
             }
             after = read.next;
             if read.end {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use dirty::Dirty;
 use label_index::{LabelIndex, LabelSelector};
 use recent_views::RecentViews;
-use scope::{DocumentEntry, ScopeState};
+use scope::{DocumentEntry, ScopeState, record_version};
 use serde_json::Value;
 
 use crate::authority::{Statement, site_tombstone};
@@ -358,11 +358,8 @@ impl Catalog {
         scope: &Scope,
         settled: u64,
     ) -> Result<Vec<u8>, StoreError> {
-        let dirty = self.dirty.of(scope);
-        match self.scopes.get(scope) {
-            Some(state) => state.encode(settled, dirty),
-            None => ScopeState::default().encode(settled, dirty),
-        }
+        let empty = ScopeState::default();
+        self.scopes.get(scope).unwrap_or(&empty).encode(record_version(scope), settled, self.dirty.of(scope))
     }
 
     /// The replica holds a chain up to `head`, staged or durable.

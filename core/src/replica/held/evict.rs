@@ -19,6 +19,7 @@ impl Held {
     /// Nothing of the scope may be staged or in the tail of the log.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let Some(statements) = self.catalog.forget(scope) else { return Ok(()) };
+        self.entries.forget(scope);
         self.missing.forget(scope);
         self.provisional.forget(scope);
         self.authority.forget_forks(scope);

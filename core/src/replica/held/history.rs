@@ -45,8 +45,30 @@ impl Held {
         Ok(histories.remove(document).unwrap_or_default())
     }
 
-    /// The same for several documents of one scope, at the cost of one scan.
+    /// The same for several documents of one scope, at the cost of one scan. Entries have an index instead.
     pub(in crate::replica) fn histories(
+        &self,
+        scope: &Scope,
+        wanted: &BTreeSet<&Document>,
+    ) -> Result<BTreeMap<Document, Vec<HistoryEntry>>, StoreError> {
+        if !scope.is_entries() {
+            return self.scan_histories(scope, wanted);
+        }
+        let (mut histories, mut unindexed) = (BTreeMap::new(), BTreeSet::new());
+        for document in wanted {
+            match self.indexed_history(document)? {
+                Some(history) => drop(histories.insert((*document).clone(), history)),
+                None => drop(unindexed.insert(*document)),
+            }
+        }
+        if !unindexed.is_empty() {
+            histories.extend(self.scan_histories(scope, &unindexed)?);
+        }
+        Ok(histories)
+    }
+
+    /// Reads the histories of several documents in one scan of their scope's log.
+    pub(in crate::replica) fn scan_histories(
         &self,
         scope: &Scope,
         wanted: &BTreeSet<&Document>,

@@ -40,6 +40,7 @@ impl Held {
             documents.extend(self.catalog.take_dirty(scope, *until));
         }
         self.write_documents(&documents)?;
+        let entries = self.write_entries(|scope| parts.get(scope).copied().unwrap_or(0))?;
         for scope in &others {
             let Some(state) = self.catalog.scope(scope) else { continue };
             let settled = state.settled;
@@ -51,11 +52,11 @@ impl Held {
                 self.drop_covered(scope)?;
             }
         }
-        Ok(!parts.is_empty() || !documents.is_empty())
+        Ok(!parts.is_empty() || !documents.is_empty() || entries > 0)
     }
 
     /// The replica writes the record of a scope whose log is settled up to a position.
-    pub(super) fn write_scope(&mut self, scope: &Scope, settled: u64) -> Result<(), StoreError> {
+    pub(in crate::replica) fn write_scope(&mut self, scope: &Scope, settled: u64) -> Result<(), StoreError> {
         let mut batch = Batch::default();
         batch.put(keys::SCOPE.key(scope), self.catalog.encode_scope(scope, settled)?);
         self.log.store_mut().apply(batch)

@@ -7,7 +7,6 @@ use serde_json::Value;
 use crate::document::DocumentState;
 use crate::name::{Document, Kind};
 use crate::replica::held::Held;
-use crate::replica::held::catalog::Catalog;
 use crate::replica::held::catalog::label_index::LabelSelector;
 use crate::replica::held::catalog::scope::decode_document;
 use crate::replica::held::history::HistoryEntry;
@@ -27,6 +26,10 @@ pub struct View {
 impl Held {
     /// A document's view as the replica last executed it. `None` if the document does not exist or is deleted.
     pub(in crate::replica) fn get_executed(&self, document: &Document) -> Result<Option<View>, StoreError> {
+        if document.kind() == Kind::Entry {
+            let record = self.load_entry(document)?;
+            return Ok(record.and_then(|record| View::if_exists(document, &record.state, record.version)));
+        }
         let Some(entry) = self.catalog.entry(document).filter(|entry| !entry.deleted) else {
             return Ok(None);
         };
@@ -38,7 +41,29 @@ impl Held {
             Some(state) => state,
             None => self.replay_up_to(document, entry.version)?,
         };
-        Ok(Some(View::of(&self.catalog, document, &state)))
+        Ok(Some(View::of(document, &state, entry.version)))
+    }
+
+    /// Returns the position at which a document last changed, or 0 if it has no events.
+    pub(in crate::replica) fn version_of(&self, document: &Document) -> Result<u64, StoreError> {
+        if document.kind() == Kind::Entry {
+            return Ok(self.load_entry(document)?.map_or(0, |record| record.version));
+        }
+        Ok(self.catalog.entry(document).map_or(0, |entry| entry.version))
+    }
+
+    /// Returns the documents of a kind, in one namespace or in all, that carry every label.
+    pub(in crate::replica) fn select(
+        &self,
+        kind: Kind,
+        namespace: Option<&str>,
+        labels: &LabelSelector,
+    ) -> Result<Vec<Document>, StoreError> {
+        if kind == Kind::Entry {
+            self.select_entries(namespace, "", labels)
+        } else {
+            Ok(self.catalog.select(kind, namespace, labels))
+        }
     }
 
     /// Rebuilds a document whose record is lost, and fails if its last event is lost too.
@@ -62,7 +87,7 @@ impl Held {
         labels: &LabelSelector,
     ) -> Result<Vec<View>, StoreError> {
         let mut views = vec![];
-        for document in self.catalog.select(kind, namespace, labels) {
+        for document in self.select(kind, namespace, labels)? {
             views.extend(self.get_executed(&document)?);
         }
         Ok(views)
@@ -73,6 +98,9 @@ impl Held {
         &self,
         document: &Document,
     ) -> Result<Option<Arc<DocumentState>>, StoreError> {
+        if document.kind() == Kind::Entry {
+            return Ok(self.load_entry(document)?.map(|record| Arc::clone(&record.state)));
+        }
         if let Some(state) = self.catalog.state(document) {
             return Ok(Some(Arc::clone(state)));
         }
@@ -138,21 +166,21 @@ impl Held {
 
 impl View {
     /// A document in this state.
-    fn of(catalog: &Catalog, document: &Document, state: &DocumentState) -> Self {
+    fn of(document: &Document, state: &DocumentState, version: u64) -> Self {
         Self {
             document: document.clone(),
             resource: Arc::new(crate::document::view::resource(document, state)),
-            version: catalog.entry(document).map_or(0, |entry| entry.version),
+            version,
         }
     }
 
     /// A document in this state. `None` if it does not exist or is deleted.
     pub(in crate::replica) fn if_exists(
-        catalog: &Catalog,
         document: &Document,
         state: &DocumentState,
+        version: u64,
     ) -> Option<Self> {
         let exists = state.incarnation() > 0 && !state.is_deleted();
-        exists.then(|| Self::of(catalog, document, state))
+        exists.then(|| Self::of(document, state, version))
     }
 }

@@ -24,6 +24,7 @@ use crate::log::Entry;
 use crate::name::{Document, Scope};
 use crate::replica::documents::{Documents, REBUILT_TOGETHER};
 use crate::replica::held::Held;
+use crate::replica::held::entries::NameRange;
 use crate::replica::held::record_check::id_at;
 use crate::replica::merge::quarantine::Lost;
 use crate::replica::{Config, OpenError, Replica};
@@ -178,6 +179,9 @@ impl Checked {
 
     /// Compares the documents of a scope with what their events make them.
     fn compare_documents(&mut self, documents: &Documents, scope: &Scope) -> Result<(), StoreError> {
+        if scope.is_entries() {
+            return self.compare_entries(documents, scope);
+        }
         let Some(state) = documents.held.catalog.scope(scope) else { return Ok(()) };
         let listed = state.listed(scope).map(|(document, _)| document);
         let listed: Vec<Document> = listed.filter(|document| !documents.is_outdated(document)).collect();
@@ -200,6 +204,33 @@ impl Checked {
             }
         }
         Ok(())
+    }
+
+    /// Checks that the records of entries have all events of the log, and equal what these events make them.
+    fn compare_entries(&mut self, documents: &Documents, scope: &Scope) -> Result<(), StoreError> {
+        let held = &documents.held;
+        let (mut wrong, mut after) = (BTreeSet::new(), Some(0));
+        while let Some(position) = after {
+            let read = held.log.read(scope, position, READ_BYTES)?;
+            for entry in &read.entries {
+                if let Ok(record) = Record::decode(held.fleet, &entry.bytes) {
+                    wrong.extend(held.stale_entries(entry, &record)?);
+                }
+            }
+            after = (!read.end).then_some(read.next);
+        }
+        let mut outcome = Ok(());
+        held.scan_entries(scope, &NameRange::after(None), Order::Ascending, &mut |document, _| {
+            self.documents += 1;
+            match documents.is_entry_sound(&document) {
+                Ok(true) => {}
+                Ok(false) => drop(wrong.insert(document)),
+                Err(error) => outcome = Err(error),
+            }
+            if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        wrong.into_iter().for_each(|document| self.note(Defect::Document { document }));
+        outcome
     }
 }
 

@@ -15,6 +15,7 @@ pub(in crate::replica) mod reorder;
 use crate::name::Scope;
 use crate::replica::Replica;
 use crate::replica::documents::Documents;
+use crate::replica::held::catalog::scope::INVALID_SCOPE_RECORD;
 use crate::replica::held::missing::Fault;
 use crate::replica::integrity::Integrity;
 use crate::replica::integrity::repair::reorder::Arrangement;
@@ -71,7 +72,11 @@ impl Integrity {
         // The replica executes them from all their events, even if it stops in between.
         let returned = faults.iter().flat_map(Fault::events).map(|event| &event.header().document);
         documents.held.catalog.outdate(returned, documents.held.log.assigned() + 1);
-        let record = |settled| documents.held.catalog.encode_scope(scope, settled);
+        // All positions change, and the records of entries refer to them.
+        let record = |settled| match scope.is_entries() {
+            true => Ok(INVALID_SCOPE_RECORD.to_vec()),
+            false => documents.held.catalog.encode_scope(scope, settled),
+        };
         let key = keys::SCOPE.key(scope);
         let settled = documents.held.log.write_anew(
             scope,
@@ -80,13 +85,17 @@ impl Integrity {
             (&key, &record),
         )?;
         documents.held.catalog.note_mended(scope, settled);
+        if scope.is_entries() {
+            documents.held.clear_entries(scope)?;
+            documents.relearn_entries(scope)?;
+        }
         for fault in faults {
             self.counts.places_mended += fault.places();
             tracing::warn!(
                 %scope, author = %fault.chain.author, boot = %fault.chain.boot, from = fault.from_seq, to = fault.to_seq,
                 "missing events were got back from a peer"
             );
-            for event in fault.events() {
+            for event in fault.events().filter(|_| !scope.is_entries()) {
                 documents.learn(event, settled)?;
                 documents.rebuild(&event.header().document, settled);
             }

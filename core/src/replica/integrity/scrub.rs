@@ -53,6 +53,8 @@ pub struct Scrub {
     held: HeldHash,
     /// The last event of each chain that was met of each document.
     met: BTreeMap<(Kind, String), Chains>,
+    /// Entries whose records lack an event that was met. A scope of entries has this in place of `met`.
+    stale_entries: BTreeSet<Document>,
     /// Whose closings were met.
     closings: BTreeSet<Author>,
     unreadable: Vec<Vec<u8>>,
@@ -182,7 +184,11 @@ impl Integrity {
         if let Some(listed) = &mut scrub.documents {
             let step = listed.split_off(listed.len().saturating_sub(DOCUMENTS_PER_STEP));
             let is_done = listed.is_empty();
-            scrub.found.documents_mended += scrub.mend_documents(documents, step)?;
+            scrub.found.documents_mended += if scrub.scope.is_entries() {
+                documents.mend_entries(&scrub.scope, &step)?
+            } else {
+                scrub.mend_documents(documents, step)?
+            };
             return Ok(is_done.then(|| self.end_scrub(documents, scrub)));
         }
         let read = documents.held.log.inspect(&scrub.scope, scrub.after, bytes_max)?;
@@ -191,8 +197,11 @@ impl Integrity {
         scrub.after = read.next;
         let until = scrub.until;
         for entry in read.entries.iter().filter(|entry| entry.last <= until) {
-            if let Err(flaw) = scrub.follow(documents.held.fleet, entry) {
-                tracing::error!(scope = %scrub.scope, position = entry.last, %flaw, "an entry of the log does not count");
+            match scrub.follow(documents.held.fleet, entry) {
+                Ok(record) => scrub.stale_entries.extend(documents.held.stale_entries(entry, &record)?),
+                Err(flaw) => {
+                    tracing::error!(scope = %scrub.scope, position = entry.last, %flaw, "an entry of the log does not count");
+                }
             }
         }
         if read.end || scrub.after >= scrub.until {
@@ -240,6 +249,7 @@ impl Scrub {
             walks: BTreeMap::new(),
             held: HeldHash::default(),
             met: BTreeMap::new(),
+            stale_entries: BTreeSet::new(),
             closings: BTreeSet::new(),
             unreadable: vec![],
             found,
@@ -259,6 +269,9 @@ impl Scrub {
         if self.found.unlisted > 0 {
             tracing::error!(scope = %self.scope, "the replica reads the log of a scope again, because the record of the scope is older");
             documents.replay_log(&self.scope)?;
+        }
+        if self.scope.is_entries() && is_whole {
+            return Ok(std::mem::take(&mut self.stale_entries).into_iter().collect());
         }
         let listed = documents.held.catalog.scope(&self.scope).filter(|_| is_whole);
         let listed = listed.into_iter().flat_map(|state| state.documents.keys());
@@ -371,7 +384,9 @@ impl Scrub {
                 self.found.events += 1;
                 walk.held = walk.held.max(seq);
                 let key = (event.header().document.kind(), event.header().document.name().to_owned());
-                self.met.entry(key.clone()).or_default().raise(chain, seq);
+                if key.0 != Kind::Entry {
+                    self.met.entry(key.clone()).or_default().raise(chain, seq);
+                }
                 if !self.covered.get(&key).is_some_and(|covered| covered.reaches(&chain, seq)) {
                     self.held.add(&event.id());
                 }

@@ -1,17 +1,21 @@
 //! The replica checks events while it merges them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::document::Past;
 use crate::document::checkpoint::Checkpoint;
 use crate::event::{Event, Header, LAMPORT_MAX};
 use crate::ids::EventId;
-use crate::name::{Document, Scope};
+use crate::name::{Document, Kind, Scope};
 use crate::replica::documents::REBUILT_TOGETHER;
 use crate::replica::held::Held;
 use crate::replica::merge::{RefusalReason, Want};
 use crate::store::StoreError;
+
+/// Most events of one entry whose Lamport times a call keeps because a lookup passed them.
+const PASSED_EVENTS_MAX: usize = 1 << 16;
 
 /// One call knows this of documents.
 ///
@@ -22,8 +26,8 @@ pub(in crate::replica) struct Known {
     to_come: BTreeMap<Scope, BTreeSet<Document>>,
     facts: BTreeMap<Document, Facts>,
     lamports: BTreeMap<Document, BTreeMap<EventId, u64>>,
-    /// Events found good in this call, which may not be in the log yet.
-    recent: BTreeMap<Document, Vec<(EventId, u64)>>,
+    /// Events found good in this call, which may not be in the log yet, and those that lookups in the index passed.
+    recent: BTreeMap<Document, BTreeMap<EventId, u64>>,
     /// What was noted of the group that is being checked: its events, and the facts before each.
     noted: Vec<(Document, EventId, Option<Facts>)>,
 }
@@ -90,6 +94,10 @@ impl Known {
     ) -> Result<Vec<Option<u64>>, StoreError> {
         if !self.lamports.contains_key(document) {
             let near = if checkpointed { None } else { self.near(document, events, held)? };
+            let near = match near {
+                None if document.kind() == Kind::Entry => self.indexed(document, events, held)?,
+                near => near,
+            };
             if let Some(near) = near {
                 return Ok(near);
             }
@@ -115,12 +123,30 @@ impl Known {
         if state.is_covering() {
             return Ok(None);
         }
-        let recent = self.recent.get(document).map_or(&[][..], Vec::as_slice);
+        let recent = self.recent.get(document);
         let lamport = |id: &EventId| {
-            let found = recent.iter().find(|(event, _)| event == id).map(|(_, lamport)| *lamport);
+            let found = recent.and_then(|recent| recent.get(id).copied());
             found.or_else(|| state.origin(id).map(|origin| origin.lamport))
         };
         Ok(events.iter().map(|id| lamport(id).map(Some)).collect())
+    }
+
+    /// Looks up Lamport times in an entry's events, newest first. Returns `None` unless it finds all.
+    fn indexed(
+        &mut self,
+        document: &Document,
+        events: &[EventId],
+        held: &Held,
+    ) -> Result<Option<Vec<Option<u64>>>, StoreError> {
+        let recent = self.recent.entry(document.clone()).or_default();
+        let mut wanted: BTreeSet<&EventId> = events.iter().filter(|id| !recent.contains_key(id)).collect();
+        held.visit_entry_back(document, &mut |event, _| {
+            if wanted.remove(&event.id()) || recent.len() < PASSED_EVENTS_MAX {
+                recent.insert(event.id(), event.header().lamport);
+            }
+            if wanted.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(wanted.is_empty().then(|| events.iter().map(|id| recent.get(id).copied()).collect()))
     }
 
     fn scan(&mut self, document: &Document, held: &Held) -> Result<(), StoreError> {
@@ -133,11 +159,12 @@ impl Known {
         {
             part.push(next);
         }
-        let mut histories = held.histories(&scope, &part.iter().collect())?;
+        let mut histories = held.scan_histories(&scope, &part.iter().collect())?;
         for document in part {
             let history = histories.remove(&document).unwrap_or_default();
             let rows = history.iter().map(|row| (row.event.id(), row.event.header().lamport));
-            let recent = self.recent.get(&document).into_iter().flatten().copied();
+            let recent =
+                self.recent.get(&document).into_iter().flatten().map(|(id, lamport)| (*id, *lamport));
             let lamports = rows.chain(recent).collect();
             self.lamports.entry(document).or_insert(lamports);
         }
@@ -164,7 +191,7 @@ impl Known {
             }
             None => {
                 let recent = self.recent.entry(header.document.clone()).or_default();
-                recent.push((event.id(), header.lamport));
+                recent.insert(event.id(), header.lamport);
             }
         }
     }
@@ -180,7 +207,7 @@ impl Known {
                 lamports.remove(&id);
             }
             if let Some(recent) = self.recent.get_mut(&document) {
-                recent.retain(|(event, _)| *event != id);
+                recent.remove(&id);
             }
             match before {
                 Some(facts) => self.facts.insert(document, facts),

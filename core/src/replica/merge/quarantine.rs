@@ -25,7 +25,7 @@ use crate::name::Scope;
 use crate::replica::Replica;
 use crate::replica::documents::Documents;
 use crate::replica::held::catalog::Catalog;
-use crate::replica::held::catalog::scope::{RECORD_VERSION, read_scope};
+use crate::replica::held::catalog::scope::{RECORD_VERSION, read_scope, record_version};
 use crate::replica::held::damage::{Damage, Prepared};
 use crate::replica::held::keep_position;
 use crate::replica::merge::quarantine::dependencies::Waiting;
@@ -103,8 +103,9 @@ pub(in crate::replica) fn prepare(
 /// Whether the record of a scope is damaged, or an older version wrote it.
 fn are_scopes_made_anew(store: &dyn Store) -> Result<bool, StoreError> {
     let mut found = false;
-    let _last = scan_around(store, keys::SCOPE.all(), Order::Ascending, &mut |_, value| {
-        found |= value.and_then(|value| value.first()).is_none_or(|version| *version < RECORD_VERSION);
+    let _last = scan_around(store, keys::SCOPE.all(), Order::Ascending, &mut |key, value| {
+        let present = keys::SCOPE.scope(key).map_or(RECORD_VERSION, |scope| record_version(&scope));
+        found |= value.and_then(|value| value.first()).is_none_or(|version| *version < present);
         if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     Ok(found)

@@ -11,7 +11,7 @@ use crate::event::Event;
 use crate::event::record::Record;
 use crate::event::record::group::Group;
 use crate::ids::{Author, EventId};
-use crate::name::Scope;
+use crate::name::{Kind, Scope};
 use crate::replica::documents::Documents;
 use crate::replica::merge::context::{Check, Known};
 use crate::replica::merge::{Admission, MergeError, Merged, ProtocolViolation, Want};
@@ -166,6 +166,10 @@ impl Admission {
         let position = entry.position(event.header().author_seq);
         known.add(&event, &documents.held);
         documents.learn_of_keys(&event, position)?;
+        if document.kind() == Kind::Entry {
+            // The event has to enter the entry's index first.
+            documents.execute(&event, position)?;
+        }
         documents.rebuild(&document, position);
         merged.accepted += 1;
         merged.void += 1;

@@ -46,6 +46,13 @@ impl Replica {
     /// The documents of a kind, in one namespace or in all, of which anything is known, deleted ones too.
     /// Reads nothing, but looks at every scope.
     pub fn names_ever(&self, kind: Kind, namespace: Option<&str>) -> Vec<Document> {
+        if kind == Kind::Entry {
+            let mut names = vec![];
+            super::or_logged(
+                self.held().visit_entries(namespace, "", &mut |document, _| names.push(document)),
+            );
+            return names;
+        }
         self.held().catalog.names_ever(kind, namespace)
     }
 }

@@ -1,10 +1,11 @@
 //! Reads of the entries of embedded stores, as registers and page by page.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use crate::document::DocumentState;
-use crate::name::{Document, Kind};
+use crate::name::{Document, Scope};
+use crate::replica::held::entries::{EntryRecord, NameRange};
 use crate::replica::{LabelSelector, Replica};
 use crate::store::{Order, StoreError};
 
@@ -33,8 +34,12 @@ pub struct EntryRange {
 impl Replica {
     /// Returns the state of an entry, or `None` if the replica has no event of it. Costs at most one read.
     pub fn entry(&self, document: &Document) -> Result<Option<StoredEntry>, StoreError> {
-        let version = self.held().catalog.entry(document).map_or(0, |entry| entry.version);
-        Ok(self.documents.load(document)?.map(|state| StoredEntry { version, state }))
+        match self.held().peek_entry(document) {
+            Ok(None) => Ok(None),
+            Ok(record) => self.up_to_date(document, record),
+            Err(StoreError::Damaged { .. }) => self.up_to_date(document, None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the first `limit` entries of a range in the given order, without deleted ones.
@@ -46,44 +51,91 @@ impl Replica {
         order: Order,
         limit: usize,
     ) -> Result<Vec<(Document, StoredEntry)>, StoreError> {
-        use std::ops::RangeBounds as _;
-        let mut names = self.names_with_prefix(Kind::Entry, &range.namespace, &range.prefix);
-        let bounds = (range.start.clone(), range.end.clone());
-        names.retain(|document| bounds.contains(&document.name().to_owned()));
+        let names = NameRange::with_prefix(&range.prefix).within(range.start.as_ref(), range.end.as_ref());
+        let mut scopes = self.held().entry_scopes(Some(&range.namespace), &range.prefix);
         if order == Order::Descending {
-            names.reverse();
+            scopes.reverse();
         }
-        let mut entries = vec![];
-        for document in names {
-            if entries.len() == limit {
+        let (mut entries, mut outcome) = (vec![], Ok(()));
+        for scope in scopes {
+            if entries.len() == limit || outcome.is_err() {
                 break;
             }
-            let entry = self.entry(&document)?.filter(|entry| entry.state.is_live());
-            entries.extend(entry.map(|entry| (document, entry)));
+            self.held().scan_entries(&scope, &names, order, &mut |document, record| {
+                match self.up_to_date(&document, record) {
+                    Ok(Some(entry)) if entry.state.is_live() => entries.push((document, entry)),
+                    Ok(_) => {}
+                    Err(error) => outcome = Err(error),
+                }
+                let is_done = entries.len() == limit || outcome.is_err();
+                if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
         }
-        Ok(entries)
+        outcome.map(|()| entries)
     }
 
     /// Returns the entries whose names begin with `prefix` and that carry all of at least one label, by name.
+    ///
+    /// Costs a read for each entry that carries the first label.
     pub fn labelled_entries(
         &self,
         namespace: &str,
         prefix: &str,
         labels: &LabelSelector,
     ) -> Result<Vec<Document>, StoreError> {
-        let mut names = self.names(Kind::Entry, Some(namespace), labels);
-        names.retain(|document| document.name().starts_with(prefix));
-        Ok(names)
+        self.held().select_entries(Some(namespace), prefix, labels)
     }
 
     /// Returns the entries, deleted or not, whose names begin with `prefix` and that have conflicts, by name.
     pub fn conflicted_entries(&self, namespace: &str, prefix: &str) -> Result<Vec<Document>, StoreError> {
-        let mut names = self.conflicted();
-        names.retain(|document| {
-            document.kind() == Kind::Entry
-                && document.namespace() == namespace
-                && document.name().starts_with(prefix)
-        });
+        self.held().conflicted_entries(Some(namespace), prefix)
+    }
+
+    /// Returns up to `limit` live entries that follow a namespace and a name.
+    pub(super) fn entry_names_after(
+        &self,
+        namespace: &str,
+        name: &str,
+        limit: usize,
+    ) -> Result<Vec<Document>, StoreError> {
+        let mut names = vec![];
+        for scope in self.held().entry_scopes(None, "") {
+            if names.len() == limit || scope.namespace() < Some(namespace) {
+                continue;
+            }
+            let range = NameRange::after((scope.namespace() == Some(namespace)).then_some(name));
+            self.held().scan_entries(&scope, &range, Order::Ascending, &mut |document, record| {
+                let record = record.or_else(|| self.held().load_entry(&document).ok().flatten());
+                names.extend(record.filter(|record| record.state.is_live()).map(|_| document));
+                if names.len() == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
         Ok(names)
+    }
+
+    /// Counts the entries of a scope, deleted ones included.
+    pub(super) fn entries_in(&self, scope: &Scope) -> Result<usize, StoreError> {
+        let mut count = 0;
+        self.held().scan_entries(scope, &NameRange::after(None), Order::Ascending, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        })?;
+        Ok(count)
+    }
+
+    /// Returns an entry from its record, or from its events if the record is damaged (`None`) or outdated.
+    fn up_to_date(
+        &self,
+        document: &Document,
+        record: Option<Arc<EntryRecord>>,
+    ) -> Result<Option<StoredEntry>, StoreError> {
+        let record = if record.is_some() { record } else { self.held().load_entry(document)? };
+        let Some(record) = record else { return Ok(None) };
+        let state = if self.documents.is_outdated(document) {
+            self.held().load_anew(document)?
+        } else {
+            Arc::clone(&record.state)
+        };
+        Ok(Some(StoredEntry { version: record.version, state }))
     }
 }

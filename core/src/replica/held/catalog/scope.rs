@@ -24,6 +24,15 @@ use crate::store::{StoreError, VALUE_BYTES_MAX, keys};
 /// Both are projections. An engineer who changes what is in either raises this. A replica that opens over records of an
 /// older version makes them again from its log.
 pub(crate) const RECORD_VERSION: u8 = 5;
+/// The same for scopes of entries, whose records list no documents.
+pub(crate) const ENTRY_RECORD_VERSION: u8 = 6;
+/// A scope record that is older than any version, so that the next start rebuilds the scope from its log.
+pub(crate) const INVALID_SCOPE_RECORD: [u8; 1] = [0];
+
+/// Returns the version of the records of a scope and its documents.
+pub(crate) fn record_version(scope: &Scope) -> u8 {
+    if scope.is_entries() { ENTRY_RECORD_VERSION } else { RECORD_VERSION }
+}
 
 /// What lists and watches need of a document without reading it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -90,6 +99,7 @@ pub(crate) struct ScopeState {
     pub(crate) digest: Digest,
     /// Position up to which the tail was settled.
     pub(crate) settled: u64,
+    /// Empty in a scope of entries.
     pub(crate) documents: BTreeMap<(Kind, String), DocumentEntry>,
     /// What its events say of keys.
     pub(crate) statements: Vec<Statement>,
@@ -165,6 +175,7 @@ impl ScopeState {
     /// version. A replica that opens over such a record reads the scope from its log.
     pub(in crate::replica) fn encode(
         &self,
+        version: u8,
         settled: u64,
         dirty: Option<&DirtyInScope>,
     ) -> Result<Vec<u8>, StoreError> {
@@ -188,13 +199,13 @@ impl ScopeState {
             closings: self.closings.clone(),
             weight: self.weight,
         };
-        let bytes = encode_record(RECORD_VERSION, &record)?;
-        Ok(if bytes.len() > VALUE_BYTES_MAX { vec![0] } else { bytes })
+        let bytes = encode_record(version, &record)?;
+        Ok(if bytes.len() > VALUE_BYTES_MAX { INVALID_SCOPE_RECORD.to_vec() } else { bytes })
     }
 
     /// Reads a stored scope.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StoreError> {
-        let record: ScopeRecord = decode_record(RECORD_VERSION, bytes)?;
+    pub(crate) fn decode(version: u8, bytes: &[u8]) -> Result<Self, StoreError> {
+        let record: ScopeRecord = decode_record(version, bytes)?;
         let vector: Vector = record.vector.into_iter().collect();
         Ok(Self {
             durable: vector.clone(),
@@ -243,7 +254,7 @@ pub(crate) fn decode_record<T: for<'a> Deserialize<'a>>(version: u8, bytes: &[u8
 }
 
 /// What follows the version of a record.
-fn body(version: u8, bytes: &[u8]) -> Result<&[u8], StoreError> {
+pub(in crate::replica) fn body(version: u8, bytes: &[u8]) -> Result<&[u8], StoreError> {
     match bytes.split_first() {
         Some((found, body)) if *found == version => Ok(body),
         Some((found, _)) => Err(StoreError::RecordVersion { found: *found, supported: version }),
@@ -282,5 +293,7 @@ pub(in crate::replica) fn fleet_record(config: &Config) -> Result<(u64, Vec<u8>)
 pub(in crate::replica) fn read_scope(key: &[u8], value: &[u8]) -> Result<(Scope, ScopeState), StoreError> {
     let unnamed =
         || StoreError::Damaged { key: Some(key.to_vec()), reason: "the name of a scope".to_owned() };
-    Ok((keys::SCOPE.scope(key).ok_or_else(unnamed)?, ScopeState::decode(value)?))
+    let scope = keys::SCOPE.scope(key).ok_or_else(unnamed)?;
+    let state = ScopeState::decode(record_version(&scope), value)?;
+    Ok((scope, state))
 }

@@ -97,6 +97,9 @@ impl Examination {
             }
             return Ok(self.next_batch(documents));
         }
+        if self.found.scope.is_entries() {
+            return self.compare_entries(documents, &batch);
+        }
         let read = documents.held.log.inspect(&self.found.scope, batch.after, bytes_max)?;
         for entry in read.entries.iter().filter(|entry| entry.last <= batch.until) {
             if documents.held.catalog.is_closed(&self.found.scope, &entry.chain) {
@@ -117,6 +120,22 @@ impl Examination {
         }
         (batch.after, batch.is_read) = (read.next, read.end || read.next >= batch.until);
         Ok(Phase::Documents(batch))
+    }
+
+    /// Compares entries with their events at once, because the index spares the scan of the log.
+    fn compare_entries(&mut self, documents: &Documents, batch: &Batch) -> Result<Phase, StoreError> {
+        for key in batch.histories.keys() {
+            self.tries.remove(key);
+            let Ok(document) = document_in(&self.found.scope, key.0, &key.1) else { continue };
+            self.found.counts.documents += 1;
+            let history = documents.held.history(&document)?;
+            let past = documents.held.catalog.past(&document);
+            wrong_causes(past, &history).into_iter().for_each(|finding| self.note(finding));
+            if !documents.is_entry_sound(&document)? {
+                self.note(Finding { document: Some(document), ..Finding::at(FindingKind::Document, None) });
+            }
+        }
+        Ok(self.next_batch(documents))
     }
 
     fn compare(

@@ -9,7 +9,7 @@ use super::{Examined, FindingKind};
 use crate::authority::{Claim, Enrolment};
 use crate::ids::Author;
 use crate::name::{Kind, Scope};
-use crate::replica::held::catalog::scope::{ScopeState, decode_document, encode_document};
+use crate::replica::held::catalog::scope::{RECORD_VERSION, ScopeState, decode_document, encode_document};
 use crate::replica::tests::{document, fleet};
 use crate::replica::{Replica, SCRUB_STEP_BYTES};
 use crate::store::{Batch, MemoryStore, Order, Store, keys};
@@ -169,12 +169,12 @@ fn an_enrolment_that_no_event_makes_is_named() {
     let fleet_scope = Scope::fleet();
     let node = after(|store| {
         let key = keys::SCOPE.key(&Scope::fleet());
-        let mut state = ScopeState::decode(&store.get(&key).unwrap().unwrap()).unwrap();
+        let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
         let mut invented = state.statements[0].clone();
         invented.key = Author([66; 32]);
         invented.claim = Claim::Enrolled(Enrolment::Hub { name: "mallory".to_owned() });
         state.statements.push(invented);
-        overwrite(store, &key, Some(state.encode(state.settled, None).unwrap()));
+        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.settled, None).unwrap()));
     });
     let found = examined(&node, &fleet_scope, SCRUB_STEP_BYTES);
     assert_eq!(kinds(&found), [FindingKind::KeysInvented], "{found:?}");
@@ -184,9 +184,9 @@ fn an_enrolment_that_no_event_makes_is_named() {
 fn an_enrolment_that_was_hidden_is_named() {
     let node = after(|store| {
         let key = keys::SCOPE.key(&Scope::fleet());
-        let mut state = ScopeState::decode(&store.get(&key).unwrap().unwrap()).unwrap();
+        let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
         state.statements.pop().unwrap();
-        overwrite(store, &key, Some(state.encode(state.settled, None).unwrap()));
+        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.settled, None).unwrap()));
     });
     let found = examined(&node, &Scope::fleet(), SCRUB_STEP_BYTES);
     assert_eq!(kinds(&found), [FindingKind::KeysUntold], "{found:?}");
@@ -196,7 +196,7 @@ fn an_enrolment_that_was_hidden_is_named() {
 fn a_vector_that_was_cut_short_is_named() {
     let node = after(|store| {
         let key = keys::SCOPE.key(&profiles());
-        let mut state = ScopeState::decode(&store.get(&key).unwrap().unwrap()).unwrap();
+        let mut state = ScopeState::decode(RECORD_VERSION, &store.get(&key).unwrap().unwrap()).unwrap();
         let (chain, mut head) = state.vector.iter().next().unwrap();
         head.seq -= 1;
         state.vector = state
@@ -204,7 +204,7 @@ fn a_vector_that_was_cut_short_is_named() {
             .iter()
             .map(|(known, held)| (known, if known == chain { head } else { held }))
             .collect();
-        overwrite(store, &key, Some(state.encode(state.settled, None).unwrap()));
+        overwrite(store, &key, Some(state.encode(RECORD_VERSION, state.settled, None).unwrap()));
     });
     let found = examined(&node, &profiles(), SCRUB_STEP_BYTES);
     assert_eq!(kinds(&found), [FindingKind::Unlisted], "{found:?}");

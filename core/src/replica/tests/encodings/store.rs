@@ -8,7 +8,9 @@ use serde_json::json;
 use super::{TABLE, author, boot, site, story, vector};
 use crate::authority::{Claim, Enrolment, Part, Revoked, Standing, Statement};
 use crate::name::{Kind, Scope};
-use crate::replica::held::catalog::scope::{DocumentEntry, ScopeState, Weight, encode_document};
+use crate::replica::held::catalog::scope::{
+    DocumentEntry, RECORD_VERSION, ScopeState, Weight, encode_document,
+};
 use crate::replica::tests::document;
 use crate::replica::{ChangeRequest, Replica, Write};
 use crate::store::{Batch, MemoryStore, Order, Space, Store, StoreError, Visit, keys};
@@ -58,7 +60,7 @@ fn keys_keep_their_encodings() {
 fn values_keep_their_encodings() {
     let (hub, mut log) = daily();
     let mut rows = vec![
-        ("value/scope", Rebuilt, scope().encode(300, None).unwrap()),
+        ("value/scope", Rebuilt, scope().encode(RECORD_VERSION, 300, None).unwrap()),
         ("value/document", Rebuilt, encode_document(300, &story().rebuild())),
         ("value/store", Stored, hub.of(keys::STORE)),
         ("value/local", Stored, hub.of(&keys::local("token"))),
@@ -121,7 +123,7 @@ fn daily() -> (Written, Replica<Written>) {
 fn rewrite(hub: &mut Replica) {
     hub.settle().unwrap();
     let key = keys::SCOPE.key(&profiles());
-    let record = |settled| scope().encode(settled, None);
+    let record = |settled| scope().encode(RECORD_VERSION, settled, None);
     let mut same = |entry: Option<crate::log::Entry>| {
         entry.map(|entry| (entry.bytes.clone(), entry.last - entry.first + 1)).into_iter().collect()
     };

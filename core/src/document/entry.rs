@@ -1,0 +1,142 @@
+//! Applies a concurrent event to an entry without replaying the entry's history.
+//!
+//! An event changes only the registers that it writes, and there it supersedes the writes that its author had seen.
+//! So it is enough to know which of these writes are concurrent with it. The state alone often shows that, and
+//! otherwise a [`Window`] over the concurrent events does. The result equals [`DocumentState::rebuild`].
+//!
+//! The caller must hold all dependencies of the event, and the entry's scope must have no forks.
+
+mod window;
+
+use std::cmp::Reverse;
+
+use super::role::{Role, writes_spec};
+use super::{DocumentState, Effect, NeedsHistory, Referred, Stamp, Stamped};
+use crate::event::{Event, Operation};
+
+pub(crate) use window::{MergeBase, Window};
+
+impl DocumentState {
+    /// Returns whether both states show the same values and conflicts.
+    pub(crate) fn shows_same(&self, other: &Self) -> bool {
+        self.is_live() == other.is_live()
+            && self.registers == other.registers
+            && self.removals == other.removals
+    }
+
+    /// Returns whether no window helps to apply an event, so that the state has to be rebuilt.
+    ///
+    /// A new first event changes which events count for the generation, and the state does not know these.
+    pub(crate) fn needs_rebuild_for(&self, event: &Event, effect: Effect) -> bool {
+        let header = event.header();
+        let precedes_first = self.first.is_some_and(|first| Stamp::of(event) < first);
+        effect == Effect::Forked
+            || self.has_executed(&header.chain, header.author_seq)
+            || (precedes_first && self.competes(event, &Role::of(event, effect)))
+    }
+
+    /// Applies a concurrent event if the state shows which writes it has seen. On error the state is unchanged.
+    pub(crate) fn apply_concurrent(&mut self, event: &Event, effect: Effect) -> Result<(), NeedsHistory> {
+        let header = event.header();
+        let role = Role::of(event, effect);
+        let has_seen = |stamp: &Stamp| header.dependencies.contains(&stamp.id);
+        let is_decided = |operation: &Operation| {
+            let values = self.values(operation.path());
+            let stamps = values.iter().map(|stamped| &stamped.stamp);
+            let mut stamps = stamps.chain(self.removals(operation.path()));
+            // An empty register does not list the removals that would lose to a new value.
+            (!values.is_empty() || matches!(operation, Operation::Delete { .. }))
+                && stamps.all(|stamp| stamp.lamport >= header.lamport || has_seen(stamp))
+        };
+        if self.competes(event, &role) && !event.operations().iter().all(is_decided) {
+            return Err(NeedsHistory);
+        }
+        self.join(event, &role, &has_seen, &|_| vec![]);
+        Ok(())
+    }
+
+    /// Applies an event that a window [admits](Window::admits), and extends the window with it.
+    ///
+    /// Fails if the window has too many concurrent branches. The state is then unchanged, and the window useless.
+    pub(crate) fn apply_within(
+        &mut self,
+        window: &mut Window,
+        event: &Event,
+        effect: Effect,
+    ) -> Result<(), NeedsHistory> {
+        let step = window.add(event, effect).ok_or(NeedsHistory)?;
+        let has_seen = |stamp: &Stamp| window.has_seen(step, &stamp.id);
+        self.join(event, &Role::of(event, effect), &has_seen, &|path| window.removals(path, step));
+        Ok(())
+    }
+
+    /// Returns whether an event writes to the present incarnation.
+    fn competes(&self, event: &Event, role: &Role) -> bool {
+        role.is_executed() && event.header().incarnation == self.incarnation
+    }
+
+    /// Adds an event beside the heads that it has not seen. `hidden` returns the concurrent removals of an empty
+    /// register.
+    fn join(
+        &mut self,
+        event: &Event,
+        role: &Role,
+        has_seen: &dyn Fn(&Stamp) -> bool,
+        hidden: &dyn Fn(&str) -> Vec<(Stamp, Referred)>,
+    ) {
+        let stamp = Stamp::of(event);
+        let mut heads = std::mem::take(&mut self.heads);
+        heads.retain(|head| !event.header().dependencies.contains(head));
+        self.enter(event, role);
+        self.heads.extend(heads);
+        self.heads.sort_unstable();
+        if !self.competes(event, role) {
+            // The event changes nothing, or it is the only one of a higher incarnation.
+            self.execute(event, role, stamp);
+            return;
+        }
+        self.spec_changes += u64::from(writes_spec(event));
+        self.origins.insert(stamp.id, Referred::of(event));
+        for operation in event.operations() {
+            self.write_beside(operation, stamp, has_seen, hidden);
+        }
+        self.advance_last(stamp);
+    }
+
+    /// Replaces the writes of one register that an operation has seen, and keeps the others.
+    fn write_beside(
+        &mut self,
+        operation: &Operation,
+        stamp: Stamp,
+        has_seen: &dyn Fn(&Stamp) -> bool,
+        hidden: &dyn Fn(&str) -> Vec<(Stamp, Referred)>,
+    ) {
+        let path = operation.path();
+        let old_values = self.registers.remove(path).unwrap_or_default();
+        let old_removals = self.removals.remove(path).unwrap_or_default();
+        let mut values: Vec<Stamped> =
+            old_values.iter().filter(|old| !has_seen(&old.stamp)).cloned().collect();
+        let mut removals: Vec<Stamp> = old_removals.iter().filter(|old| !has_seen(old)).copied().collect();
+        match operation {
+            Operation::Put { value, .. } => values.push(Stamped { value: value.clone(), stamp }),
+            Operation::Delete { .. } | Operation::Unknown { .. } => removals.push(stamp),
+        }
+        if !values.is_empty() {
+            for (removal, referred) in if old_values.is_empty() { hidden(path) } else { vec![] } {
+                self.origins.entry(removal.id).or_insert(referred);
+                removals.push(removal);
+            }
+            for stamp in values.iter().map(|stamped| &stamped.stamp).chain(&removals) {
+                self.origins.get_mut(&stamp.id).expect("each write has an origin").values += 1;
+            }
+            values.sort_by_cached_key(|stamped| Reverse((self.precedence(stamped.stamp), stamped.stamp)));
+            self.registers.insert(path.into(), values);
+            if !removals.is_empty() {
+                removals.sort_unstable_by_key(|stamp| Reverse(*stamp));
+                self.removals.insert(path.into(), removals);
+            }
+        }
+        let old = old_values.into_iter().map(|stamped| stamped.stamp).chain(old_removals);
+        old.for_each(|stamp| self.release(stamp));
+    }
+}

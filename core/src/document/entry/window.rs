@@ -1,0 +1,169 @@
+//! The recent part of an entry's causal graph, and the search for it.
+//!
+//! A window holds all events above a *base*. An event that descends from the whole base has seen every event
+//! outside the window, so the window's vector clocks decide what it is concurrent with.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::document::ancestry::{Clocks, LANES_MAX};
+use crate::document::role::Role;
+use crate::document::{DocumentState, Effect, Referred, Stamp};
+use crate::event::{Event, Operation};
+use crate::ids::EventId;
+
+/// Steps that a window may gain beyond twice its first size. A new search then costs no more than these steps did.
+const GROWTH_STEPS: usize = 256;
+
+/// The paint of an ancestor of the new event.
+const OF_EVENT: u8 = 1;
+/// The paint of the previous window's base and its ancestors.
+const OF_BASE: u8 = 2;
+const COMMON: u8 = OF_EVENT | OF_BASE;
+/// The paint of an ancestor of a common ancestor.
+const BELOW_COMMON: u8 = 4;
+
+/// Vector clocks of the events above a base, and their removals that no later write has superseded.
+#[derive(Debug)]
+pub(crate) struct Window {
+    /// The first steps.
+    base: Vec<EventId>,
+    steps: BTreeMap<EventId, usize>,
+    clocks: Clocks,
+    removals: BTreeMap<String, Vec<(usize, Stamp, Referred)>>,
+    incarnation: u32,
+    steps_max: usize,
+}
+
+/// A search for the events that are concurrent with a new one, by painting ancestors as `git merge-base` does.
+#[derive(Debug)]
+pub(crate) struct MergeBase {
+    /// The paint of the events that are yet to be visited.
+    open: BTreeMap<EventId, u8>,
+    /// Number of open events that are not known to be common ancestors.
+    undecided: usize,
+    base: Vec<EventId>,
+    /// The events above the base, newest first.
+    above: Vec<(Arc<Event>, Effect)>,
+    incarnation: u32,
+}
+
+impl MergeBase {
+    /// Starts a search for a window that admits `event`, and all that the `previous` window admitted.
+    ///
+    /// Without the latter, interleaved events of two branches would each need a new window.
+    pub(crate) fn new(state: &DocumentState, event: &Event, previous: Option<&Window>) -> Self {
+        let incarnation = state.incarnation();
+        let mut search =
+            Self { open: BTreeMap::new(), undecided: 0, base: vec![], above: vec![], incarnation };
+        let dependencies = &event.header().dependencies;
+        search.paint(state.heads(), 0);
+        search.paint(dependencies, OF_EVENT);
+        search.paint(previous.map_or(dependencies, |window| &window.base), OF_BASE);
+        search
+    }
+
+    /// Returns whether all remaining events lie below the base.
+    pub(crate) fn is_done(&self) -> bool {
+        self.undecided == 0
+    }
+
+    /// Visits the next event. Each event must come before its dependencies.
+    pub(crate) fn visit(&mut self, event: &Arc<Event>, effect: Effect) {
+        let Some(paint) = self.open.remove(&event.id()) else { return };
+        if paint & COMMON == COMMON {
+            self.base.extend((paint == COMMON).then(|| event.id()));
+            self.paint(&event.header().dependencies, COMMON | BELOW_COMMON);
+        } else {
+            self.undecided -= 1;
+            self.above.push((Arc::clone(event), effect));
+            self.paint(&event.header().dependencies, paint);
+        }
+    }
+
+    /// Returns the window, or `None` if events are missing or it has too many concurrent branches.
+    pub(crate) fn finish(mut self) -> Option<Window> {
+        if !self.is_done() {
+            return None;
+        }
+        self.base.extend(self.open.iter().filter(|(_, paint)| **paint == COMMON).map(|(id, _)| *id));
+        let mut clocks = Clocks::default();
+        self.base.iter().try_for_each(|_| clocks.add(&[], LANES_MAX))?;
+        let mut window = Window {
+            steps: self.base.iter().copied().zip(0..).collect(),
+            steps_max: 2 * (self.base.len() + self.above.len()) + GROWTH_STEPS,
+            base: self.base,
+            clocks,
+            removals: BTreeMap::new(),
+            incarnation: self.incarnation,
+        };
+        for (event, effect) in self.above.iter().rev() {
+            window.add(event, *effect)?;
+        }
+        Some(window)
+    }
+
+    fn paint(&mut self, ids: &[EventId], paint: u8) {
+        for id in ids {
+            let held = self.open.entry(*id).or_insert_with(|| {
+                self.undecided += 1;
+                0
+            });
+            self.undecided -= usize::from(*held & COMMON != COMMON && (*held | paint) & COMMON == COMMON);
+            *held |= paint;
+        }
+    }
+}
+
+impl Window {
+    /// Returns whether an event descends from the whole base.
+    pub(crate) fn admits(&self, event: &Event) -> bool {
+        let dependencies = self.dependencies(event);
+        (0..self.base.len()).all(|base| dependencies.iter().any(|step| self.clocks.has_seen(*step, base)))
+    }
+
+    /// Returns whether the window is still worth keeping for an entry in this state.
+    pub(crate) fn serves(&self, state: &DocumentState) -> bool {
+        self.incarnation == state.incarnation() && self.len() <= self.steps_max
+    }
+
+    /// Returns the number of events.
+    pub(crate) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Adds an event after its dependencies, and returns its step. Returns `None` if there are too many branches.
+    pub(super) fn add(&mut self, event: &Event, effect: Effect) -> Option<usize> {
+        let step = self.steps.len();
+        self.clocks.add(&self.dependencies(event), LANES_MAX)?;
+        self.steps.insert(event.id(), step);
+        if event.header().incarnation != self.incarnation {
+            return Some(step);
+        }
+        for operation in Role::of(event, effect).operations(event) {
+            if let Some(removals) = self.removals.get_mut(operation.path()) {
+                removals.retain(|(earlier, ..)| !self.clocks.has_seen(step, *earlier));
+            }
+            if let Operation::Delete { path } = operation {
+                let removal = (step, Stamp::of(event), Referred::of(event));
+                self.removals.entry(path.clone()).or_default().push(removal);
+            }
+        }
+        Some(step)
+    }
+
+    /// Returns whether an admitted step has seen an earlier event of the entry.
+    pub(super) fn has_seen(&self, step: usize, id: &EventId) -> bool {
+        self.steps.get(id).is_none_or(|earlier| self.clocks.has_seen(step, *earlier))
+    }
+
+    /// Returns the removals of a register that are concurrent with the last step, which wrote it.
+    pub(super) fn removals(&self, path: &str, last: usize) -> Vec<(Stamp, Referred)> {
+        let removals = self.removals.get(path).into_iter().flatten().filter(|(step, ..)| *step != last);
+        removals.map(|(_, stamp, referred)| (*stamp, referred.clone())).collect()
+    }
+
+    fn dependencies(&self, event: &Event) -> Vec<usize> {
+        event.header().dependencies.iter().filter_map(|id| self.steps.get(id).copied()).collect()
+    }
+}

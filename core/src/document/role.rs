@@ -1,0 +1,63 @@
+//! Classifies an event by what executing it does to its document.
+
+use super::Effect;
+use super::checkpoint::Checkpoint;
+use crate::event::{Event, Operation};
+
+/// The result of executing an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Role {
+    /// Executes the event's operations.
+    Operations,
+    /// The event is a checkpoint and replaces everything that it covers.
+    Checkpoint(Box<Checkpoint>),
+    /// The event changes nothing, but replicas may have pruned the events that it covers.
+    Covering(Box<Checkpoint>),
+    /// The event changes nothing until an upgrade of this software.
+    Unknown { version: u32 },
+    /// The event changes nothing.
+    Void,
+}
+
+impl Role {
+    pub(super) fn of(event: &Event, effect: Effect) -> Self {
+        let checkpoint = || Checkpoint::in_event(event);
+        if event.header().incarnation == 0 {
+            return Self::Void;
+        }
+        match effect {
+            Effect::Effective => {}
+            Effect::Withdrawn => {
+                return checkpoint().map_or(Self::Void, |checkpoint| Self::Covering(Box::new(checkpoint)));
+            }
+            Effect::Void | Effect::Forked => return Self::Void,
+        }
+        if event.needs_newer_version() {
+            let version = event.header().schema.max(crate::event::SCHEMA_VERSION + 1);
+            return Self::Unknown { version };
+        }
+        match checkpoint() {
+            Some(checkpoint) => Self::Checkpoint(Box::new(checkpoint)),
+            None if event.is_append() => Self::Void,
+            None => Self::Operations,
+        }
+    }
+
+    pub(super) fn is_executed(&self) -> bool {
+        matches!(self, Self::Operations | Self::Checkpoint(_))
+    }
+
+    pub(super) fn operations<'e>(&self, event: &'e Event) -> &'e [Operation] {
+        match self {
+            Self::Operations => event.operations(),
+            Self::Checkpoint(_) | Self::Covering(_) | Self::Unknown { .. } | Self::Void => &[],
+        }
+    }
+}
+
+/// Returns whether an event writes `/spec` or any path under it.
+pub(super) fn writes_spec(event: &Event) -> bool {
+    event.operations().iter().any(|operation| {
+        operation.path().strip_prefix("/spec").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}

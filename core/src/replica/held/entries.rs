@@ -1,0 +1,324 @@
+//! The records of the entries of embedded stores.
+//!
+//! A collection can have millions of entries, so neither the catalog nor the scope's record lists them. The record
+//! in the store is the source of truth. Memory holds the records that changed since they were written, and bounded
+//! caches. All records and indexes here are projections of the log.
+
+mod positions;
+mod record;
+mod scan;
+mod windows;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::log::delete_range;
+use crate::name::{Document, Kind, Scope};
+use crate::replica::held::Held;
+use crate::replica::held::catalog::scope::{ENTRY_RECORD_VERSION, INVALID_SCOPE_RECORD};
+use crate::store::keys::{self, EntryIndex};
+use crate::store::{BATCH_KEYS_MAX, Batch, Store, StoreError, VALUE_BYTES_MAX};
+use positions::GroupCache;
+use record::{ChainNumbers, Term};
+use windows::Windows;
+
+pub(in crate::replica) use record::EntryRecord;
+pub(in crate::replica) use scan::NameRange;
+
+/// Most unchanged records in memory. The cache is emptied at this limit and at the next.
+const CACHED_RECORDS_MAX: usize = 512;
+/// Most bytes of these records in their stored form.
+const CACHED_BYTES_MAX: usize = 1 << 20;
+/// Bytes at which a batch of records is applied.
+const BATCH_BYTES: usize = 1 << 20;
+/// The value of a record that is too large for the store. Reading it rebuilds the entry from the log.
+const OVERSIZED_RECORD: [u8; 1] = [ENTRY_RECORD_VERSION];
+
+/// What memory holds of entries.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct EntryTable {
+    dirty: BTreeMap<Document, DirtyEntry>,
+    clean: RefCell<RecordCache>,
+    groups: RefCell<GroupCache>,
+    chains: BTreeMap<Scope, ChainNumbers>,
+    pub(in crate::replica) windows: Windows,
+}
+
+/// An entry that is newer than its stored record.
+#[derive(Debug)]
+struct DirtyEntry {
+    record: Arc<EntryRecord>,
+    /// The position of the first event that the stored record lacks, or 0 if the next flush must write it.
+    since: u64,
+    /// The index terms of the stored record.
+    stored_terms: Vec<Term>,
+    /// Whether the stored overflow records of positions are obsolete.
+    is_reindexed: bool,
+}
+
+/// Records as the store has them. `None` says that it has none.
+#[derive(Debug, Default)]
+struct RecordCache {
+    records: BTreeMap<Document, Option<Arc<EntryRecord>>>,
+    bytes: usize,
+}
+
+impl RecordCache {
+    fn insert(&mut self, document: Document, record: Option<Arc<EntryRecord>>, bytes: usize) {
+        if self.records.len() >= CACHED_RECORDS_MAX || self.bytes >= CACHED_BYTES_MAX {
+            *self = Self::default();
+        }
+        self.bytes += bytes;
+        self.records.insert(document, record);
+    }
+}
+
+impl EntryTable {
+    /// Returns the number of entries that are newer than their stored records.
+    pub(in crate::replica) fn dirty_len(&self) -> usize {
+        self.dirty.len()
+    }
+
+    /// Frees the memory of records and events that the store has too.
+    pub(in crate::replica) fn drop_caches(&mut self) {
+        self.clean.take();
+        self.groups.take();
+    }
+
+    /// Drops all that memory holds of a scope.
+    pub(super) fn forget(&mut self, scope: &Scope) {
+        if scope.is_entries() {
+            self.dirty.retain(|document, _| document.scope() != *scope);
+            self.chains.remove(scope);
+            self.windows = Windows::default();
+            self.drop_caches();
+        }
+    }
+
+    fn in_memory(&self, document: &Document) -> Option<Option<Arc<EntryRecord>>> {
+        match self.dirty.get(document) {
+            Some(dirty) => Some(Some(Arc::clone(&dirty.record))),
+            None => self.clean.borrow().records.get(document).cloned(),
+        }
+    }
+
+    fn decode(&self, scope: &Scope, bytes: &[u8]) -> Result<Arc<EntryRecord>, StoreError> {
+        EntryRecord::decode(bytes, self.chains.get(scope)).map(Arc::new)
+    }
+}
+
+impl Held {
+    /// Reads what is needed to decode the records of entries.
+    pub(super) fn open_entries(&mut self) -> Result<(), StoreError> {
+        for (scope, _) in self.catalog.scopes().filter(|(scope, _)| scope.is_entries()) {
+            self.entries.chains.insert(scope.clone(), ChainNumbers::read(self.log.store(), scope)?);
+        }
+        Ok(())
+    }
+
+    /// Returns an entry's record and caches it. Fails with [`StoreError::Damaged`] if the record is unreadable.
+    pub(in crate::replica) fn entry_record(
+        &self,
+        document: &Document,
+    ) -> Result<Option<Arc<EntryRecord>>, StoreError> {
+        if let Some(record) = self.entries.in_memory(document) {
+            return Ok(record);
+        }
+        let (record, bytes) = self.stored_entry(document)?;
+        self.entries.clean.borrow_mut().insert(document.clone(), record.clone(), bytes);
+        Ok(record)
+    }
+
+    /// Returns an entry's record as [`Held::entry_record`] does, but leaves the cache to writers.
+    pub(in crate::replica) fn peek_entry(
+        &self,
+        document: &Document,
+    ) -> Result<Option<Arc<EntryRecord>>, StoreError> {
+        self.entries.in_memory(document).map_or_else(|| Ok(self.stored_entry(document)?.0), Ok)
+    }
+
+    /// Returns the record that a restart would find or write, bypassing the cache.
+    pub(in crate::replica) fn durable_entry(
+        &self,
+        document: &Document,
+    ) -> Result<Option<Arc<EntryRecord>>, StoreError> {
+        if self.entries.dirty.contains_key(document) {
+            self.peek_entry(document)
+        } else {
+            Ok(self.stored_entry(document)?.0)
+        }
+    }
+
+    /// Returns an entry's record, and replaces an unreadable one by a scan of the log unless that has holes too.
+    pub(in crate::replica) fn load_entry(
+        &self,
+        document: &Document,
+    ) -> Result<Option<Arc<EntryRecord>>, StoreError> {
+        let damage = match self.entry_record(document) {
+            Err(damage @ StoreError::Damaged { .. }) => damage,
+            read => return read,
+        };
+        let history = self.history(document)?;
+        if self.has_holes(&document.scope()) {
+            return Err(damage);
+        }
+        let state = self.executed_anew(document, &history)?;
+        Ok(Some(Arc::new(EntryRecord::of(&history, state, 0))))
+    }
+
+    /// Returns whether events of a scope's log are known to be unreadable or lost.
+    pub(in crate::replica) fn has_holes(&self, scope: &Scope) -> bool {
+        self.log.is_suspect(scope) || self.missing.has_faults(scope)
+    }
+
+    /// Returns an entry's record for a change by the event at `position`. An absent record starts empty.
+    pub(in crate::replica) fn change_entry(
+        &mut self,
+        document: &Document,
+        position: u64,
+    ) -> Result<&mut EntryRecord, StoreError> {
+        if !self.entries.dirty.contains_key(document) {
+            let record = match self.entries.clean.get_mut().records.remove(document) {
+                Some(record) => record,
+                None => self.stored_entry(document)?.0,
+            };
+            let record = record.unwrap_or_default();
+            let dirty =
+                DirtyEntry { stored_terms: record.terms(), record, since: position, is_reindexed: false };
+            self.entries.dirty.insert(document.clone(), dirty);
+        }
+        let dirty = self.entries.dirty.get_mut(document).expect("the entry was just made dirty");
+        Ok(Arc::make_mut(&mut dirty.record))
+    }
+
+    /// Replaces an entry's record, readable or not, by one that was rebuilt. The next flush writes it.
+    pub(in crate::replica) fn replace_entry(
+        &mut self,
+        document: &Document,
+        record: EntryRecord,
+    ) -> Result<(), StoreError> {
+        let (stored_terms, has_overflow) = match self.peek_entry(document) {
+            Ok(old) => old.map_or((vec![], false), |old| (old.terms(), old.positions.has_overflow())),
+            Err(StoreError::Damaged { .. }) => (vec![], true),
+            Err(error) => return Err(error),
+        };
+        let mut dirty =
+            DirtyEntry { record: Arc::new(record), since: 0, stored_terms, is_reindexed: has_overflow };
+        if let Some(earlier) = self.entries.dirty.remove(document) {
+            dirty.stored_terms = earlier.stored_terms;
+            dirty.is_reindexed |= earlier.is_reindexed;
+        }
+        self.entries.clean.get_mut().records.remove(document);
+        self.entries.windows.remove(document);
+        self.entries.dirty.insert(document.clone(), dirty);
+        Ok(())
+    }
+
+    /// Writes the records that lack an event up to the position that `until` gives for their scope. Returns how many.
+    ///
+    /// Nothing may be staged, because no record may be ahead of the log.
+    pub(in crate::replica) fn write_entries(
+        &mut self,
+        until: impl Fn(&Scope) -> u64,
+    ) -> Result<usize, StoreError> {
+        let mut last: Option<(Document, Scope, u64)> = None;
+        let mut due = vec![];
+        for (document, dirty) in &self.entries.dirty {
+            let is_other = |(other, ..): &(Document, Scope, u64)| {
+                other.namespace() != document.namespace() || other.owner() != document.owner()
+            };
+            if last.as_ref().is_none_or(is_other) {
+                last = Some((document.clone(), document.scope(), until(&document.scope())));
+            }
+            let scope = last.as_ref().filter(|(.., until)| dirty.since <= *until);
+            due.extend(scope.map(|(_, scope, _)| (document.clone(), scope.clone())));
+        }
+        let mut batches = Batches { store: self.log.store_mut(), batch: Batch::default() };
+        for (document, scope) in &due {
+            let dirty = self.entries.dirty.remove(document).expect("the entry was just found");
+            let chains = self.entries.chains.entry(scope.clone()).or_default();
+            dirty.write(document, scope, chains, &mut batches)?;
+        }
+        batches.apply()?;
+        Ok(due.len())
+    }
+
+    /// Deletes the records and indexes of a scope's entries, after marking the scope for a rebuild from its log.
+    pub(in crate::replica) fn clear_entries(&mut self, scope: &Scope) -> Result<(), StoreError> {
+        self.entries.forget(scope);
+        let mut batch = Batch::default();
+        batch.put(keys::SCOPE.key(scope), INVALID_SCOPE_RECORD);
+        self.log.store_mut().apply(batch)?;
+        delete_range(self.log.store_mut(), keys::documents_in(scope).0, &EntryIndex::Chains.all(scope).1)
+    }
+
+    /// Reads an entry's record from the store, with its size.
+    fn stored_entry(&self, document: &Document) -> Result<(Option<Arc<EntryRecord>>, usize), StoreError> {
+        let scope = document.scope();
+        match self.log.store().get(&keys::document_in(&scope, Kind::Entry, document.name()))? {
+            Some(bytes) => Ok((Some(self.entries.decode(&scope, &bytes)?), bytes.len())),
+            None => Ok((None, 0)),
+        }
+    }
+}
+
+impl DirtyEntry {
+    /// Writes the record after everything that it needs, and before the removal of its old terms.
+    ///
+    /// They usually share a batch. If a crash separates them, an index only has keys that readers ignore.
+    fn write(
+        mut self,
+        document: &Document,
+        scope: &Scope,
+        chains: &mut ChainNumbers,
+        batches: &mut Batches<'_>,
+    ) -> Result<(), StoreError> {
+        let name = document.name();
+        if self.is_reindexed {
+            batches.apply()?;
+            let (start, end) = positions::overflow_range(scope, name);
+            delete_range(batches.store, start, &end)?;
+        }
+        let record = Arc::make_mut(&mut self.record);
+        for (key, value) in record.positions.spill(scope, name) {
+            batches.change(key, Some(value))?;
+        }
+        let terms = record.terms();
+        for term in terms.iter().filter(|term| self.stored_terms.binary_search(term).is_err()) {
+            batches.change(term.key(scope, name), Some(vec![ENTRY_RECORD_VERSION]))?;
+        }
+        let bytes = record.encode(chains);
+        for (key, value) in chains.take_unwritten(scope) {
+            batches.change(key, Some(value))?;
+        }
+        let bytes = if bytes.len() > VALUE_BYTES_MAX { OVERSIZED_RECORD.to_vec() } else { bytes };
+        batches.change(keys::document_in(scope, Kind::Entry, name), Some(bytes))?;
+        let mut old = self.stored_terms.iter().filter(|term| terms.binary_search(term).is_err());
+        old.try_for_each(|term| batches.change(term.key(scope, name), None))
+    }
+}
+
+/// Changes that reach the store in order, in as few batches as its limits allow.
+struct Batches<'s> {
+    store: &'s mut dyn Store,
+    batch: Batch,
+}
+
+impl Batches<'_> {
+    fn change(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), StoreError> {
+        match value {
+            Some(value) => self.batch.put(key, value),
+            None => self.batch.delete(key),
+        }
+        if self.batch.len() == BATCH_KEYS_MAX || self.batch.bytes() > BATCH_BYTES {
+            self.apply()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn apply(&mut self) -> Result<(), StoreError> {
+        if self.batch.is_empty() { Ok(()) } else { self.store.apply(std::mem::take(&mut self.batch)) }
+    }
+}
