@@ -19,6 +19,65 @@ pub enum Error {
     /// There is no such entry.
     #[error("{0} does not exist")]
     NotFound(String),
+    /// The entry that was to be created exists.
+    #[error("{0} exists already")]
+    AlreadyExists(String),
+    /// The entry is not at the version that a transaction expects.
+    #[error("{0} has changed since it was read: read it again and repeat the change")]
+    VersionMismatch(String),
+    /// The transaction was aborted with this reason. A program returns it from its closure to write nothing.
+    #[error("{0}")]
+    Aborted(String),
+    /// Other writers changed what a transaction reads before each of its attempts could commit.
+    #[error("the transaction lost to other writes of the same entries too often")]
+    Contended,
+    /// An attempt of an async transaction has to wait for an entry. Return it from the closure, which runs again.
+    #[error("the transaction is waiting for an entry")]
+    Pending,
+    /// The conflict has been settled, or has gained or lost a side, since it was listed.
+    #[error("the conflict of {0} has changed since it was listed: list the conflicts again")]
+    StaleConflict(String),
+    /// The store's invitation does not grant this access.
+    #[error("this store has no {access} access to the space {space}: its invitation does not grant it")]
+    Forbidden {
+        /// The space.
+        space: String,
+        /// The access that is missing.
+        access: crate::Access,
+    },
+    /// Some replicas run a release that lacks a feature.
+    #[error("the capability {capability} is missing at {}: upgrade each, or remove it if it is gone", stores.join(", "))]
+    Unsupported {
+        /// The feature.
+        capability: &'static str,
+        /// The stores or hubs that lack it.
+        stores: Vec<String>,
+    },
+    /// Trimming has removed commits after the cursor.
+    #[error(
+        "the history of {0} was trimmed beyond this cursor: read the present state, and go on from a later cursor"
+    )]
+    CursorExpired(String),
+    /// The cursor is from another store or space, or this store was restored from an earlier backup.
+    #[error("this cursor is not from {0} at this store, or the store was restored from an earlier backup")]
+    CursorUnknown(String),
+    /// Events that were read from a log count no more, because their store has been removed.
+    #[error("events of {0} that were read earlier have been withdrawn, because their store was removed")]
+    Withdrawn(String),
+    /// No peer has acknowledged the writes in time. They are durable here, and still sync later.
+    #[error("no peer has acknowledged the writes within {0:?}")]
+    Unacknowledged(std::time::Duration),
+    /// The text is not a cursor, a version, or the name of a table or log.
+    #[error("{text:?} is not a {expected}")]
+    Parse {
+        /// The start of the text.
+        text: String,
+        /// What it was to be.
+        expected: &'static str,
+    },
+    /// The history cannot be exported.
+    #[error(transparent)]
+    Export(#[from] driftless_core::export::ExportError),
     /// JSON cannot express the value.
     #[error("{key} cannot be stored: {source}")]
     Encode {
@@ -43,7 +102,7 @@ pub enum Error {
         /// What the rule said.
         reason: String,
     },
-    /// The collection has as many entries as it can have, deleted ones included.
+    /// No longer returned, because a space has no limit of keys.
     #[error("the collection {collection} has {max} entries, deleted ones included: begin another one")]
     Full {
         /// The collection.
@@ -51,8 +110,8 @@ pub enum Error {
         /// The limit.
         max: usize,
     },
-    /// The writes do not fit into one atomic group.
-    #[error("a group has at most {writes_max} writes and {bytes_max} bytes, all in one collection: {found}")]
+    /// The writes do not fit into one transaction or group.
+    #[error("a transaction has at most {writes_max} writes and {bytes_max} bytes, all in one space: {found}")]
     Group {
         /// Most writes.
         writes_max: usize,

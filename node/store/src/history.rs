@@ -1,18 +1,64 @@
-//! What happened to an entry, and where concurrent writes differ.
+//! The history of an entry: its writes, its past values, and its export as an Automerge file.
 
+pub(crate) mod conflict;
+pub(crate) mod fields;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use driftless_core::document::{Conflict as Lost, DocumentState, Stamp, Stamped};
+use driftless_core::document::DELETED_PATH;
 use driftless_core::event::Operation;
-use driftless_core::json::pointer;
-use driftless_core::replica::HistoryEntry;
+use driftless_core::export::{AutomergeExport, replay};
+use driftless_core::replica::{HistoryEntry, as_of, whole_writes};
+use pollster::block_on;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::value::plain;
+use self::fields::{FieldChange, counter_key, field_changes};
+use crate::store::{Mode, since_1970};
+use crate::value::Node;
+use crate::value::context::Location;
+use crate::value::read::Shown;
+use crate::{Error, Store};
 
-/// The field in which the replica keeps the value of an entry.
-const VALUE: &str = "/spec";
+impl Store {
+    /// Returns every write of an entry in the order in which this store received them: who made it, when, why, and
+    /// what it changed.
+    pub fn history(&self, key: &str) -> Result<Vec<Revision>, Error> {
+        Ok(Revision::all(block_on(self.events_of(Mode::Blocking, key))?))
+    }
+
+    /// Returns the value that an entry had at a time, or `None` if it did not exist. Putting it restores that value.
+    pub fn get_at<T: DeserializeOwned>(&self, key: &str, time: SystemTime) -> Result<Option<T>, Error> {
+        let document = self.names().document(key)?;
+        let past = as_of(&block_on(self.events_of(Mode::Blocking, key))?, since_1970(time))?;
+        let shown = past.filter(|past| past.state.is_live()).map(|past| Shown::of(&past.state));
+        shown.map(|shown| self.codec().decode(&document, shown.root.as_ref(), Location::NOWHERE)).transpose()
+    }
+
+    /// Returns an entry with its history as an Automerge file, whose root has the entry under the key `value`.
+    ///
+    /// Each write is one change, with its writer, reason and time. Counters appear as numbers, sets and lists as
+    /// lists, and texts as strings.
+    pub fn export_automerge(&self, key: &str) -> Result<Vec<u8>, Error> {
+        let history = block_on(self.events_of(Mode::Blocking, key))?;
+        if history.iter().all(|row| row.event.is_append()) {
+            return Err(Error::NotFound(key.to_owned()));
+        }
+        let mut export = AutomergeExport::new();
+        replay(&history, &mut |header, state| {
+            let value = || json!({"value": Shown::of(state).root.as_ref().map(Node::plain)});
+            export.add(header, state.is_live().then(value).as_ref())
+        })?;
+        Ok(export.finish())
+    }
+
+    pub(crate) async fn events_of(&self, mode: Mode, key: &str) -> Result<Vec<HistoryEntry>, Error> {
+        let document = self.names().document(key)?;
+        self.read_in(mode, move |home| Ok(home.replica().history(&document)?)).await
+    }
+}
 
 /// One write of an entry.
 ///
@@ -27,35 +73,51 @@ pub struct Revision {
     /// When, by the writer's clock.
     pub time: SystemTime,
     /// Each changed field with its new value, or `None` if the write removed it. The name of the field is empty for a
-    /// value without fields.
+    /// value without fields. A counter has its value after this write and all that are listed before it, and a text has
+    /// the string `(edited)`.
     pub changes: Vec<(String, Option<Value>)>,
     /// Whether the write deleted the entry.
     pub is_deletion: bool,
 }
 
 impl Revision {
-    pub(crate) fn of(entry: &HistoryEntry) -> Self {
-        let header = entry.event.header();
-        let mut changes = vec![];
-        let mut is_deletion = false;
-        for operation in entry.event.operations() {
-            let (path, value) = match operation {
-                Operation::Put { path, value } => (path, parsed(value)),
-                Operation::Delete { path } => (path, None),
-                // A later release knows what this is.
-                Operation::Unknown { .. } => continue,
-            };
-            match field(path) {
-                Some(field) => changes.push((field, value)),
-                None => is_deletion |= path == driftless_core::document::DELETED_PATH,
+    pub(crate) fn all(history: Vec<HistoryEntry>) -> Vec<Self> {
+        let mut counters: BTreeMap<String, BTreeMap<String, i64>> = BTreeMap::new();
+        let writes = whole_writes(history).into_iter().filter(|write| !write.event.is_append());
+        let revision = |write: HistoryEntry| {
+            let (header, operations) = (write.event.header(), Vec::from_iter(write.event.operations()));
+            for operation in operations.iter().filter(|_| write.effect.is_effective()) {
+                let Some((field, key)) = counter_key(operation.path()) else { continue };
+                let number =
+                    if let Operation::Put { value, .. } = operation { value.parse().unwrap_or(0) } else { 0 };
+                counters.entry(field).or_default().insert(key.to_owned(), number);
             }
-        }
-        if is_deletion {
-            changes.clear();
-        }
-        let by = header.by.clone();
-        let reason = header.reason.clone();
-        Self { by, reason, time: at(header.time_ms), changes, is_deletion }
+            let is_deletion = operations.iter().any(|operation| operation.path() == DELETED_PATH);
+            let value = |(field, change): (String, FieldChange)| {
+                let sum =
+                    |keys: &BTreeMap<_, i64>| keys.values().copied().fold(0, i64::saturating_add).into();
+                let value = match change {
+                    FieldChange::Set(value) => Some(value),
+                    FieldChange::Removed => None,
+                    FieldChange::Counted => Some(counters.get(&field).map_or(Value::Null, sum)),
+                    FieldChange::Edited => Some("(edited)".into()),
+                };
+                (field, value)
+            };
+            let changes = if is_deletion {
+                vec![]
+            } else {
+                field_changes(&operations).into_iter().map(value).collect()
+            };
+            Self {
+                by: header.by.clone(),
+                reason: header.reason.clone(),
+                time: time_at(header.time_ms),
+                changes,
+                is_deletion,
+            }
+        };
+        writes.map(revision).collect()
     }
 }
 
@@ -70,7 +132,7 @@ impl fmt::Display for Revision {
         }
         let mut before = ": ";
         for (field, value) in &self.changes {
-            write!(f, "{before}{}", if field.is_empty() { "value" } else { field })?;
+            write!(f, "{before}{}", one_line(if field.is_empty() { "value" } else { field }))?;
             match value {
                 Some(value) => write!(f, " = {value}")?,
                 None => f.write_str(" removed")?,
@@ -78,79 +140,6 @@ impl fmt::Display for Revision {
             before = ", ";
         }
         Ok(())
-    }
-}
-
-/// A field for which concurrent writes have different values.
-#[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
-pub struct Conflict {
-    /// The entry.
-    pub key: String,
-    /// The field, with dots between the names of nested ones.
-    pub field: String,
-    /// The value that all stores show, and who wrote it.
-    pub shown: Side,
-    /// The values that lost.
-    pub others: Vec<Side>,
-    pub(crate) pointer: String,
-}
-
-/// One of the values in a conflict.
-#[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
-pub struct Side {
-    /// The value, or `None` if this side removed the field.
-    pub value: Option<Value>,
-    /// The store, person or program that wrote.
-    pub by: String,
-    /// Why, in the writer's words.
-    pub reason: String,
-    /// When, by the writer's clock.
-    pub time: SystemTime,
-    /// The value as the replica keeps it.
-    pub(crate) stored: Option<Value>,
-}
-
-impl Conflict {
-    /// Returns the conflicts of an entry.
-    pub(crate) fn of(key: &str, state: &DocumentState) -> Vec<Self> {
-        let conflict = |lost: Lost| {
-            let sides = lost.losers.iter().map(|loser| Side::of(state, loser));
-            let removals = lost.removals.iter().map(|stamp| Side::made(state, stamp, None));
-            Self {
-                key: key.to_owned(),
-                field: field(&lost.path).unwrap_or_default(),
-                shown: Side::of(state, &lost.winner),
-                others: sides.chain(removals).collect(),
-                pointer: lost.path,
-            }
-        };
-        state.conflicts().into_iter().map(conflict).collect()
-    }
-
-    /// The change that gives the field the value of one side.
-    pub(crate) fn patch(&self, side: &Side) -> Value {
-        let keys: Vec<_> = pointer::keys(&self.pointer).collect();
-        let value = side.stored.clone().unwrap_or(Value::Null);
-        keys.iter().rev().fold(value, |inner, key| json!({ &**key: inner }))
-    }
-}
-
-impl Side {
-    fn of(state: &DocumentState, stamped: &Stamped) -> Self {
-        Self::made(state, &stamped.stamp, serde_json::from_str(&stamped.value).ok())
-    }
-
-    fn made(state: &DocumentState, stamp: &Stamp, stored: Option<Value>) -> Self {
-        let origin = state.origin(&stamp.id);
-        Self {
-            value: stored.clone().map(plain),
-            by: origin.map(|origin| origin.by.to_string()).unwrap_or_default(),
-            reason: origin.map(|origin| origin.reason.to_string()).unwrap_or_default(),
-            time: at(origin.map_or(0, |origin| origin.time_ms)),
-            stored,
-        }
     }
 }
 
@@ -163,18 +152,7 @@ fn one_line(text: &str) -> String {
     line
 }
 
-fn parsed(text: &str) -> Option<Value> {
-    serde_json::from_str(text).ok().map(plain)
-}
-
-/// The name of a field of the value, or `None` if the register is no part of the value.
-fn field(path: &str) -> Option<String> {
-    let within = path.strip_prefix(VALUE)?;
-    let names: Vec<_> = pointer::keys(within).collect();
-    (within.is_empty() || within.starts_with('/')).then(|| names.join("."))
-}
-
-fn at(time_ms: u64) -> SystemTime {
+pub(crate) fn time_at(time_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(time_ms)).unwrap_or(SystemTime::UNIX_EPOCH)
 }
 

@@ -1,19 +1,16 @@
 //! Where the replica of a store lives: on a thread of the store's own, or on that of a running node.
 
-pub(crate) mod entries;
-
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::pin::Pin;
 
 use async_channel::{Receiver, Sender, TrySendError, bounded};
-use driftless_core::name::{Document, Kind};
+use driftless_core::capability::Capability;
+use driftless_core::name::{Document, Kind, NameError, Scope};
 use driftless_core::owner::{Commit, Stopped, WeakHandle};
-use driftless_core::replica::{Replica, View};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use driftless_core::replica::{CommitId, Replica};
 
-use crate::Error;
-use crate::value::from_json;
+use crate::{Access, Error};
 
 /// What a thread owns, with the replica that keeps the entries of a store.
 ///
@@ -30,6 +27,18 @@ pub trait Home: Commit + Send + 'static {
 
     /// Prepares a write of entries. An error says why there can be none now.
     fn prepare(&mut self) -> Result<(), Error>;
+
+    /// Returns the names of the peers that are known to have a commit on disk.
+    fn acknowledged_by(&self, commit: &CommitId) -> Vec<String> {
+        let _ = commit;
+        vec![]
+    }
+
+    /// Returns the names of the other replicas of these entries that are known to lack a capability.
+    fn lacking(&self, capability: Capability) -> Vec<String> {
+        let _ = capability;
+        vec![]
+    }
 }
 
 /// Those who wait for changes of a replica.
@@ -87,21 +96,42 @@ impl<T: Home> Thread for WeakHandle<T> {
     }
 }
 
-/// The documents that a store's keys stand for.
+/// The mapping between a store's keys and the documents of its replica.
 #[derive(Debug, Clone)]
 pub(crate) struct Names {
     pub(crate) namespace: String,
-    /// What the document's name has before the key.
+    /// What a document's name has before the key.
     pub(crate) prefix: String,
+    /// The only spaces that the store holds, if its invitation limits them.
+    pub(crate) readable: Option<BTreeSet<String>>,
 }
 
 impl Names {
     pub(crate) fn document(&self, key: &str) -> Result<Document, Error> {
         let document = Document::new(Kind::Entry, &self.namespace, key)?;
+        self.check_readable(key)?;
         if self.prefix.is_empty() {
             return Ok(document);
         }
         Ok(Document::new(Kind::Entry, &self.namespace, &format!("{}{key}", self.prefix))?)
+    }
+
+    /// Returns the scope that holds a space. The spaces of a site share one.
+    pub(crate) fn scope(&self, space: &str) -> Result<Scope, Error> {
+        if !driftless_core::name::is_label(space) {
+            return Err(NameError::Label(space.chars().take(80).collect()).into());
+        }
+        Ok(self.document(&format!("{space}/_"))?.scope())
+    }
+
+    /// Fails if a key or prefix names a space that this store does not hold, which would otherwise look empty.
+    pub(crate) fn check_readable(&self, prefix: &str) -> Result<(), Error> {
+        match (&self.readable, prefix.split_once('/')) {
+            (Some(readable), Some((space, _))) if !readable.contains(space) => {
+                Err(Error::Forbidden { space: space.to_owned(), access: Access::Read })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the key of a document, or `None` if it is no entry of this store.
@@ -110,23 +140,8 @@ impl Names {
         document.name().strip_prefix(&self.prefix).filter(|_| is_entry)
     }
 
-    /// Names an entry that does not exist as the program does.
-    pub(crate) fn told(&self, error: Error) -> Error {
-        match error {
-            Error::NotFound(name) => {
-                Error::NotFound(name.strip_prefix(&self.prefix).unwrap_or(&name).to_owned())
-            }
-            error => error,
-        }
-    }
-
-    /// Returns the key and the value of an entry.
-    pub(crate) fn decode<T: DeserializeOwned>(&self, view: &View) -> Result<(String, T), Error> {
-        let key = self.key(&view.document).unwrap_or_default().to_owned();
-        let value = view.resource.get("spec").cloned().unwrap_or(Value::Null);
-        match from_json(value) {
-            Ok(value) => Ok((key, value)),
-            Err(source) => Err(Error::Decode { key, source }),
-        }
+    /// Returns the key of one of this store's documents.
+    pub(crate) fn key_of(&self, document: &Document) -> String {
+        self.key(document).unwrap_or(document.name()).to_owned()
     }
 }

@@ -34,31 +34,37 @@
 #[doc = include_str!("../../../README.md")]
 struct Readme;
 
-mod bundle;
 mod error;
-mod exchange;
 mod history;
 mod home;
-mod identity;
 mod member;
 mod merged;
-#[cfg(feature = "quic")]
-mod quic;
+mod space;
 mod store;
-mod stream;
 mod sync;
-mod tasks;
 mod value;
-mod watch;
 
 pub use driftless_core::store::PowerLossRisk;
 pub use error::Error;
-pub use history::{Conflict, Revision, Side};
+pub use history::Revision;
+pub use history::conflict::{Conflict, Side};
+pub use history::fields::FieldChange;
 pub use home::{Home, Watchers};
-pub use identity::Invitation;
-pub use merged::{Counter, List, Set};
-#[cfg(feature = "quic")]
-pub use quic::{Link, Server};
+pub use member::identity::{Access, Invitation};
+pub use merged::{Bytes, Counter, List, Map, Set, Text, Whole};
+pub use space::Space;
+pub use space::consumer::{Consumer, Projection};
+pub use space::cursor::Cursor;
+pub use space::feed::{Changes, Commit, EntryChange};
+pub use space::log::{Log, LogEvent, LogEvents};
+pub use space::receipt::Receipt;
+pub use space::table::Table;
+pub use space::transaction::{Committed, Transaction};
+pub use store::entry::Version;
+pub use store::items::ItemStream;
+pub use store::range::Range;
+pub use store::tasks::Tasks;
+pub use store::watch::{Change, Watch, WatchStream};
 pub use store::{Group, Store};
-pub use tasks::Tasks;
-pub use watch::{Change, Watch, WatchStream};
+#[cfg(feature = "quic")]
+pub use sync::quic::{Link, LinkState, Server};

@@ -1,20 +1,26 @@
-//! What the thread of a store owns: the replica, its exchanges with other stores, and who waits for changes.
+//! The state that a store's writer thread owns: the replica, the fleet's members, and the exchanges with them.
 
-use std::collections::BTreeMap;
+pub(crate) mod identity;
+pub(crate) mod roster;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::capability::Capability;
+use driftless_core::event::ChainId;
 use driftless_core::event::record::Record;
-use driftless_core::ids::{Author, Boot};
+use driftless_core::ids::{Author, Boot, hex};
 use driftless_core::name::{Document, Kind, Scope};
 use driftless_core::owner::Commit;
-use driftless_core::replica::{ChangeRequest, Config, MergeError, Replica, Write};
+use driftless_core::replica::{ChangeRequest, CommitId, Config, MergeError, Replica, Write};
 use driftless_core::store::{Store, StoreError};
 use serde_json::json;
 
+use self::identity::{Identity, Spaces, member_name, random, unhex};
+use self::roster::{Roster, Status};
 use crate::Error;
-use crate::exchange::{Exchange, Party, Turn};
-use crate::home::entries::Origin;
 use crate::home::{Home, Watchers};
-use crate::identity::{Identity, random, unhex};
+use crate::store::{Origin, now_ms};
+use crate::sync::exchange::{Arrived, Exchange, Peer, Turn};
 
 /// Bytes of the log that are read at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -22,7 +28,12 @@ const READ_BYTES: usize = 1 << 20;
 /// The state of a store.
 pub(crate) struct Member {
     pub(crate) replica: Replica<Box<dyn Store>>,
-    pub(crate) exchanges: BTreeMap<u64, Exchange>,
+    pub(crate) roster: Roster,
+    /// The only spaces that this store holds, if its invitation limits them.
+    pub(crate) spaces: Option<Spaces>,
+    exchanges: BTreeMap<u64, Exchange>,
+    /// The heads that each peer acknowledged in exchanges of this run that have ended.
+    acknowledged: BTreeMap<Author, BTreeMap<(Scope, ChainId), u64>>,
     watchers: Watchers,
     /// Compaction failed. The store works on, and tries again after the next start.
     is_compaction_broken: bool,
@@ -37,71 +48,91 @@ impl Member {
         if let Some(authority) = identity.authority() {
             replica.add_author(authority, Boot::of_hub(random()?));
         }
-        let exchanges = BTreeMap::new();
-        let watchers = Watchers::default();
-        let mut member = Self { replica, exchanges, watchers, is_compaction_broken: false };
+        let mut member = Self {
+            roster: Roster::read(&replica)?,
+            replica,
+            spaces: identity.spaces.clone(),
+            exchanges: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            watchers: Watchers::default(),
+            is_compaction_broken: false,
+        };
         if identity.enrolment.is_empty() {
             identity.enrolment = member.enrol(identity, 0)?;
         } else {
             member.take_enrolment(&identity.enrolment)?;
         }
+        member.publish_status(None)?;
         Ok(member)
     }
 
-    /// Enrols the key of another store as a writer. Returns the record that says so.
-    pub(crate) fn enrol(&mut self, identity: &Identity, time_ms: u64) -> Result<String, Error> {
-        let authority = self.replica.authors().nth(1).ok_or(Error::NotTheFirst)?;
-        let document = Document::new(Kind::Hub, "", &identity.member())?;
-        let resource =
-            json!({"spec": {"key": identity.author().to_string(), "region": "store", "name": identity.name}});
-        let mut write = Write::new(document, ChangeRequest::Put(resource), &identity.name, time_ms);
-        write.author = Some(authority);
-        self.replica.write(write)?;
-        Commit::commit(self)?;
-        self.enrolment(&identity.member())
+    /// Returns the key of the fleet's authority, which only the first store has.
+    pub(crate) fn authority(&self) -> Result<Author, Error> {
+        self.replica.authors().nth(1).ok_or(Error::NotTheFirst)
     }
 
-    /// Finds the record that enrols a store.
-    fn enrolment(&self, member: &str) -> Result<String, Error> {
-        let (fleet, scope) = (self.replica.fleet(), Scope::fleet());
-        let mut after = 0;
+    /// Enrols the key of a store unless it is a member. Returns the records that enrol it.
+    pub(crate) fn enrol(&mut self, identity: &Identity, time_ms: u64) -> Result<String, Error> {
+        let (authority, documents) = (self.authority()?, roster::enrolling(identity)?);
+        for (document, enrolment) in
+            documents.iter().filter(|_| self.roster.member(&identity.author()).is_none())
+        {
+            let change = ChangeRequest::Put(json!({"spec": enrolment}));
+            let write = Write {
+                author: Some(authority),
+                ..Write::new(document.clone(), change, &identity.name, time_ms)
+            };
+            self.replica.write(write)?;
+        }
+        Commit::commit(self)?;
+        let records = documents.iter().map(|(document, _)| self.first_record_of(document));
+        Ok(records.collect::<Result<Vec<_>, _>>()?.join(","))
+    }
+
+    fn first_record_of(&self, document: &Document) -> Result<String, Error> {
+        let (fleet, mut after) = (self.replica.fleet(), 0);
         loop {
-            let read = self.replica.log(&scope, after, READ_BYTES)?;
+            let read = self.replica.log(&document.scope(), after, READ_BYTES)?;
             for entry in &read.entries {
                 if let Ok(Record::Group(group)) = Record::decode(fleet, &entry.bytes)
-                    && group.events().any(|event| event.header().document.name() == member)
+                    && group.events().any(|event| event.header().document == *document)
                 {
-                    return Ok(driftless_core::ids::hex(&entry.bytes));
+                    return Ok(hex(&entry.bytes));
                 }
             }
             if read.end {
-                return Err(Error::Stranger(format!("{member} was not admitted to this fleet")));
+                return Err(Error::Stranger(format!("{} was not admitted to this fleet", document.name())));
             }
             after = read.next;
         }
     }
 
-    /// Returns the key and the name of every store that was enrolled and not removed.
-    pub(crate) fn members(&self) -> Result<Vec<(Author, String)>, Error> {
-        let mut members = vec![];
-        for document in self.replica.names(Kind::Hub, None, &Default::default()) {
-            let Some(view) = self.replica.get(&document)? else { continue };
-            let text = |field: &str| view.resource["spec"][field].as_str().unwrap_or_default();
-            if let Ok(key) = text("key").parse::<Author>()
-                && !self.replica.authority().is_revoked(&key)
-            {
-                members.push((key, text("name").to_owned()));
-            }
+    /// Tells the fleet of this store's capabilities, and of a member that was seen to have none.
+    pub(crate) fn publish_status(&mut self, older: Option<&Author>) -> Result<(), Error> {
+        let key = self.replica.author();
+        let mut status = Status {
+            capabilities: roster::capabilities(),
+            ..self.roster.status(&key).cloned().unwrap_or_default()
+        };
+        status.older.extend(older.map(member_name));
+        if self.roster.member(&key).is_some_and(|own| own.spaces.is_none())
+            && self.roster.status(&key) != Some(&status)
+        {
+            let document = Document::new(Kind::HubStatus, "", &member_name(&key))?;
+            self.replica.write(Write::new(
+                document,
+                ChangeRequest::Put(json!({"status": status})),
+                "store",
+                now_ms(),
+            ))?;
+            Commit::commit(self)?;
         }
-        Ok(members)
+        Ok(())
     }
 
     /// Revokes the keys of the stores with a name. What this store has of their writes stays.
     pub(crate) fn remove(&mut self, name: &str, origin: &Origin) -> Result<(), Error> {
-        let authority = self.replica.authors().nth(1).ok_or(Error::NotTheFirst)?;
-        let members = self.members()?;
-        let removed: Vec<Author> =
-            members.into_iter().filter(|(_, member)| member == name).map(|(key, _)| key).collect();
+        let (authority, removed) = (self.authority()?, self.roster.keys_of(name));
         if removed.is_empty() || removed.contains(&self.replica.author()) {
             return Err(Error::NotFound(format!("a further store with the name {name}")));
         }
@@ -115,19 +146,36 @@ impl Member {
                     resource["spec"]["heads"] = json!(heads);
                 }
                 let document = Document::new(Kind::Revocation, "", &format!("{}.{number}", key.short()))?;
-                let mut write = origin.write(&document, ChangeRequest::Put(resource));
-                write.author = Some(authority);
-                self.replica.write(write)?;
+                let write = Write::new(document, ChangeRequest::Put(resource), &origin.by, origin.time_ms);
+                self.replica.write(Write { author: Some(authority), ..write.because(&origin.reason) })?;
             }
         }
         Ok(())
     }
 
-    /// Takes the record that enrols a store. Fails if it is not of this fleet.
-    pub(crate) fn take_enrolment(&mut self, enrolment: &str) -> Result<(), Error> {
+    /// Takes the enrolment that a peer presents, and fails unless its key is then a member.
+    pub(crate) fn admit(&mut self, key: &Author, enrolment: &str) -> Result<(), Error> {
+        if self.roster.member(key).is_none() {
+            self.take_enrolment(enrolment)?;
+        }
+        match self.roster.member(key) {
+            Some(_) => Ok(()),
+            None if self.replica.authority().is_revoked(key) => {
+                Err(Error::Stranger("the other store was removed from this fleet".to_owned()))
+            }
+            None => Err(Error::Stranger("the other store was not admitted to this fleet".to_owned())),
+        }
+    }
+
+    /// Takes the records that enrol a store, as far as this one holds their scopes. Fails if they are not of this fleet.
+    fn take_enrolment(&mut self, enrolment: &str) -> Result<(), Error> {
         let stranger = || Error::Stranger("the other store belongs to another fleet".to_owned());
-        let record = unhex(enrolment).ok_or_else(stranger)?;
-        let merged = self.replica.merge(&[record]).map_err(|error| match error {
+        let mut records = enrolment.split(',').map(unhex).collect::<Option<Vec<_>>>().ok_or_else(stranger)?;
+        let (fleet, interest) = (self.replica.fleet(), roster::interest([self.spaces.as_ref()]));
+        records.retain(|record| {
+            Record::decode(fleet, record).map_or(true, |record| interest.contains(record.scope()))
+        });
+        let merged = self.replica.merge(&records).map_err(|error| match error {
             MergeError::Violation(_) => stranger(),
             MergeError::Store(error) => Error::Disk(error),
         })?;
@@ -135,14 +183,15 @@ impl Member {
         if merged.refused.is_empty() { Ok(()) } else { Err(stranger()) }
     }
 
-    /// Begins an exchange under a number that is not in use.
-    pub(crate) fn begin(
-        &mut self,
-        own: &Party,
-        peer: &Party,
-        dials: bool,
-    ) -> Result<(u64, Turn), StoreError> {
-        let mut exchange = Exchange::begin(own, peer, dials, &mut self.replica)?;
+    /// Begins an exchange with a member, under a number that is not in use.
+    pub(crate) fn begin(&mut self, peer: Peer) -> Result<(u64, Turn), Error> {
+        // The exchange starts from what is durable.
+        Commit::commit(self)?;
+        let member = self.roster.member(&peer.key);
+        let member = member
+            .ok_or_else(|| Error::Stranger("the other store was removed from this fleet".to_owned()))?;
+        let interest = roster::interest([self.spaces.as_ref(), member.spaces.as_ref()]);
+        let mut exchange = Exchange::begin(peer, interest, &mut self.replica)?;
         let number = self.exchanges.last_key_value().map_or(1, |(last, _)| last + 1);
         let turn = exchange.turn();
         self.exchanges.insert(number, exchange);
@@ -150,24 +199,68 @@ impl Member {
     }
 
     /// Takes the frames that arrived, makes their events durable, and returns what to send.
-    pub(crate) fn turn(
-        &mut self,
-        number: u64,
-        frames: Vec<Vec<u8>>,
-        now_ms: u64,
-    ) -> Result<Turn, StoreError> {
+    pub(crate) fn turn(&mut self, number: u64, arrived: Arrived) -> Result<Turn, StoreError> {
         let Some(exchange) = self.exchanges.get_mut(&number) else {
             return Ok(Turn { ended: Some("it is over".to_owned()), ..Turn::default() });
         };
-        if exchange.take(frames, now_ms, &mut self.replica)? {
-            self.commit()?;
+        if exchange.take(arrived, &mut self.replica)? {
+            self.commit_and_notify(true)?;
         }
         Ok(self.exchanges.get_mut(&number).map(Exchange::turn).unwrap_or_default())
     }
 
-    /// Forgets an exchange.
+    /// Ends an exchange, and remembers what its peer has acknowledged.
     pub(crate) fn end(&mut self, number: u64) {
-        self.exchanges.remove(&number);
+        let Some(exchange) = self.exchanges.remove(&number) else { return };
+        let heads = self.acknowledged.entry(exchange.peer).or_default();
+        for CommitId { scope, chain, seq } in exchange.end() {
+            heads.entry((scope, chain)).and_modify(|known| *known = seq.max(*known)).or_insert(seq);
+        }
+    }
+
+    /// Iterates over the peers that have a commit on their disks. A peer may be repeated.
+    pub(crate) fn holders(&self, commit: &CommitId) -> impl Iterator<Item = Author> {
+        let connected = self.exchanges.values().filter(|exchange| exchange.is_acknowledged(commit));
+        let chain = (commit.scope.clone(), commit.chain);
+        let earlier =
+            self.acknowledged.iter().filter(move |(_, heads)| heads.get(&chain) >= Some(&commit.seq));
+        connected.map(|exchange| exchange.peer).chain(earlier.map(|(peer, _)| *peer))
+    }
+
+    /// Commits. `is_awaited` says that an exchange owes its peer an answer, even if nothing has changed.
+    fn commit_and_notify(&mut self, is_awaited: bool) -> Result<(), StoreError> {
+        let mut changed = self.replica.commit()?.scopes;
+        let mut has_changed = !changed.is_empty();
+        self.notify_exchanges(&changed, is_awaited)?;
+        // A new or removed store changes which events count, and so what other documents show.
+        while self.replica.outdated() > 0 {
+            self.replica.execute_outdated()?;
+            let scopes = self.replica.commit()?.scopes;
+            self.notify_exchanges(&scopes, false)?;
+            changed.extend(scopes);
+            has_changed = true;
+        }
+        if !has_changed {
+            return Ok(());
+        }
+        if changed.iter().any(Roster::is_in) {
+            self.roster = Roster::read(&self.replica)?;
+        }
+        self.watchers.wake();
+        if !self.is_compaction_broken
+            && let Err(error) = self.replica.rewrite_store(false)
+        {
+            tracing::warn!(%error, "the store keeps its garbage until the next start");
+            self.is_compaction_broken = true;
+        }
+        Ok(())
+    }
+
+    fn notify_exchanges(&mut self, changed: &BTreeSet<Scope>, is_awaited: bool) -> Result<(), StoreError> {
+        for exchange in self.exchanges.values_mut().filter(|_| is_awaited || !changed.is_empty()) {
+            exchange.committed(changed.iter().cloned().collect(), &mut self.replica)?;
+        }
+        Ok(())
     }
 }
 
@@ -187,32 +280,19 @@ impl Home for Member {
     fn prepare(&mut self) -> Result<(), Error> {
         Ok(())
     }
+
+    fn acknowledged_by(&self, commit: &CommitId) -> Vec<String> {
+        self.holders(commit).map(|peer| member_name(&peer)).collect()
+    }
+
+    fn lacking(&self, capability: Capability) -> Vec<String> {
+        self.roster.lacking(capability)
+    }
 }
 
 impl Commit for Member {
     fn commit(&mut self) -> Result<(), StoreError> {
-        let mut committed = self.replica.commit()?;
-        let mut has_news = !committed.scopes.is_empty();
-        // A new or removed store changes which events count, and so what other documents show.
-        while self.replica.outdated() > 0 {
-            self.replica.execute_outdated()?;
-            committed.scopes.extend(self.replica.commit()?.scopes);
-            has_news = true;
-        }
-        if !has_news {
-            return Ok(());
-        }
-        for exchange in self.exchanges.values_mut() {
-            exchange.committed(committed.scopes.iter().cloned().collect(), &mut self.replica)?;
-        }
-        self.watchers.wake();
-        if !self.is_compaction_broken
-            && let Err(error) = self.replica.rewrite_store(false)
-        {
-            tracing::warn!(%error, "the store keeps its garbage until the next start");
-            self.is_compaction_broken = true;
-        }
-        Ok(())
+        self.commit_and_notify(false)
     }
 
     fn close(&mut self) -> Result<(), StoreError> {

@@ -1,77 +1,99 @@
-//! Synchronisation of two stores in one process.
+//! Synchronisation of stores: in one process, over byte streams, over QUIC and by files.
 
-use crate::exchange::{Party, Turn};
+mod bundle;
+mod deadline;
+pub(crate) mod exchange;
+#[cfg(feature = "quic")]
+pub(crate) mod quic;
+mod stream;
+
+use pollster::block_on;
+
+use self::exchange::{Arrived, Peer, Turn};
 use crate::{Error, Store};
 
 /// Time that passes for two stores once neither has anything to send. Timers then run out at once.
 const IDLE_MS: u64 = 1_000;
 /// Turns without anything to send after which two stores give up.
 const IDLE_TURNS_MAX: u32 = 8;
-/// Why an exchange without an end is given up.
-pub(crate) const UNSETTLED: &str = "one store does not take all that the other one holds";
+/// Why an exchange that does not lead to equal stores is given up.
+const UNSETTLED: &str = "one store does not accept all that the other one holds";
 
 impl Store {
     /// Exchanges everything that one of two stores in this process has and the other lacks.
     ///
-    /// Both hold the same when the call returns, apart from what was written meanwhile.
+    /// It returns `Ok` once each has acknowledged all that the other held when the call began.
     pub fn sync(&self, other: &Self) -> Result<(), Error> {
         if self.is_same(other) {
             return Ok(());
         }
-        let stores = [self, other];
-        for (store, peer) in [(self, other), (other, self)] {
-            if store.identity()?.fleet != peer.identity()?.fleet {
-                return Err(Error::Stranger(format!(
-                    "{} and {} are not of one fleet",
-                    store.name(),
-                    peer.name()
-                )));
-            }
-            let enrolment = peer.identity()?.enrolment.clone();
-            store.member()?.write(move |member| member.take_enrolment(&enrolment))??;
+        if self.identity()?.fleet != other.identity()?.fleet {
+            return Err(Error::Stranger(format!(
+                "{} and {} are not of one fleet",
+                self.name(),
+                other.name()
+            )));
         }
-        let (own, first) = self.exchange_with(other.party()?, true)?;
-        let outcome = other.exchange_with(self.party()?, false).and_then(|(theirs, answer)| {
-            let outcome = carry(stores, [own, theirs], [first, answer]);
-            other.member()?.write(move |member| member.end(theirs))?;
-            outcome
-        });
-        self.member()?.write(move |member| member.end(own))?;
-        outcome
-    }
-
-    pub(crate) fn exchange_with(&self, peer: Party, dials: bool) -> Result<(u64, Turn), Error> {
-        let own = self.party()?;
-        Ok(self.member()?.write(move |member| member.begin(&own, &peer, dials))??)
+        for (store, peer) in [(self, other), (other, self)] {
+            let (key, enrolment) = (peer.identity()?.author(), peer.identity()?.enrolment.clone());
+            store.member()?.write(move |member| member.admit(&key, &enrolment))??;
+        }
+        let peer = |store: &Self, is_dialled| {
+            Ok::<_, Error>(Peer { key: store.identity()?.author(), is_dialled, is_local: true })
+        };
+        let (own, first) = Session::begin(self, peer(other, true)?)?;
+        let (theirs, answer) = Session::begin(other, peer(self, false)?)?;
+        carry([&own, &theirs], [first, answer])
     }
 }
 
-/// Carries frames between two stores of this process until neither lacks anything.
-fn carry(stores: [&Store; 2], exchanges: [u64; 2], mut turns: [Turn; 2]) -> Result<(), Error> {
-    let mut now_ms = 0;
-    let mut idle = 0;
+/// An exchange of a store, which ends when this is dropped.
+struct Session<'a> {
+    store: &'a Store,
+    number: u64,
+}
+
+impl<'a> Session<'a> {
+    fn begin(store: &'a Store, peer: Peer) -> Result<(Self, Turn), Error> {
+        let (number, turn) = store.member()?.write(move |member| member.begin(peer))??;
+        Ok((Self { store, number }, turn))
+    }
+
+    /// Queues a turn on the store's thread, and returns its result.
+    fn turn(&self, arrived: Arrived) -> Result<impl Future<Output = Result<Turn, Error>>, Error> {
+        let number = self.number;
+        let turn = self.store.member()?.write_async(move |member| member.turn(number, arrived));
+        Ok(async move { Ok(turn.await??) })
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        let number = self.number;
+        // A store that has closed has no exchanges.
+        let _ = self.store.member().map(|member| member.write(move |member| member.end(number)));
+    }
+}
+
+/// Carries frames between two stores of this process, which take their turns in parallel, until both are settled.
+fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error> {
+    let (mut now_ms, mut idle) = (0, 0);
     loop {
         if let Some(reason) = turns.iter_mut().find_map(|turn| turn.ended.take()) {
             return Err(Error::Exchange(reason));
         }
-        if turns.iter().all(|turn| turn.frames.is_empty()) {
-            // Something may still wait for a timer, so both get a turn at a later time.
-            match idle {
-                0 => {}
-                _ if turns.iter().all(|turn| turn.is_settled) => return Ok(()),
-                IDLE_TURNS_MAX => return Err(Error::Exchange(UNSETTLED.to_owned())),
-                _ => {}
-            }
-            idle += 1;
-            now_ms += IDLE_MS;
-        } else {
-            idle = 0;
+        if turns.iter().any(|turn| turn.has_refused) || idle == IDLE_TURNS_MAX {
+            return Err(Error::Exchange(UNSETTLED.to_owned()));
         }
-        for (from, to) in [(0, 1), (1, 0)] {
-            let exchange = exchanges[to];
-            let arrived = std::mem::take(&mut turns[from].frames);
-            let next = stores[to].member()?.write(move |member| member.turn(exchange, arrived, now_ms))??;
-            turns[to].go_on(next);
+        if turns.iter().all(|turn| turn.is_settled) {
+            return Ok(());
         }
+        let is_idle =
+            turns.iter().all(|turn| turn.frames.is_empty() && turn.next_ms.is_none_or(|at| at > now_ms));
+        (now_ms, idle) = if is_idle { (now_ms + IDLE_MS, idle + 1) } else { (now_ms, 0) };
+        let [to_second, to_first] =
+            turns.map(|turn| Arrived { frames: turn.frames, is_peer_settled: turn.is_settled, now_ms });
+        let (first, second) = (sessions[0].turn(to_first)?, sessions[1].turn(to_second)?);
+        turns = [block_on(first)?, block_on(second)?];
     }
 }

@@ -1,442 +1,235 @@
-//! How a value of the program becomes fields that merge, and back.
+//! The mapping between a program's values and the registers of an entry.
 //!
-//! Two writers may change different fields of one value at the same time, and both changes stay. The merged value must
-//! still be a value of its type. So a part that a writer can remove or exchange as a whole must not merge inside:
+//! ```text
+//! registers --read--> Node --decode--> T --encode--> Encoded --change--> Node --write--> operations
+//! ```
 //!
-//! | part of a value | merges |
+//! A [`Node`] is the merged value with its layout. A write applies to it only what the program changed, and stores
+//! only the registers that then differ. So it keeps unknown fields, concurrent changes and unrelated conflicts.
+//!
+//! The layout decides the unit of merging. A merged value must still be a value of its type, so an object whose parts
+//! only make sense together is one register:
+//!
+//! | part of a value | registers |
 //! | --- | --- |
-//! | field of a struct, also of a struct within a struct | on its own |
-//! | entry of a map | on its own; its value changes as a whole |
-//! | list, `Some(…)`, variant of an enum | as a whole |
-//! | [`Counter`](crate::Counter), [`Set`](crate::Set), [`List`](crate::List) | by their own rules, also within a map |
-//!
-//! The replica splits every JSON object into registers and keeps every list in one. An object that must stay whole
-//! therefore travels as `["$one", object]`. A list of the program that begins like that gets another `$`.
+//! | struct, map | one or more for each field or key |
+//! | enum, `Vec`, tuple, `Duration`, [`Whole`](crate::Whole) | one |
+//! | struct in a map, a `List` or a `Some` | one, unless it contains a merged type |
+//! | [`Counter`](crate::Counter), [`Set`](crate::Set), [`List`](crate::List), [`Text`](crate::Text) | one for each writer, element or edit |
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde::ser::{self, Error as _};
-use serde_json::value::Serializer as Plain;
-use serde_json::{Error, Map, Value};
+pub(crate) mod change;
+pub(crate) mod context;
+pub(crate) mod decode;
+pub(crate) mod encode;
+pub(crate) mod read;
+mod sequence;
+pub(crate) mod write;
 
-/// Marks an object that is one register.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::merged::{counter, text};
+
+/// The path of an entry's value in its document.
+pub(crate) const ROOT: &str = "/spec";
+/// Begins the list that wraps an object within a register, which cannot hold a bare object: `["$one", object]`.
+///
+/// A tag may stand before the object. A list of the program that begins with this string gets another `$`.
 const ONE: &str = "$one";
-/// Name under which a type asks to be split wherever that is possible.
-pub(crate) const MERGED: &str = "$merged";
 
-/// Converts a value to JSON whose objects are split into registers.
-pub(crate) fn to_json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
-    value.serialize(Encoder(Part::Fields))
+/// A stored value.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Node {
+    /// Null, a boolean, a number or a string.
+    Scalar(Value),
+    /// `Some` of a value that is itself null, which JSON cannot tell from `None`.
+    Some(Arc<Node>),
+    Sequence(Arc<[Node]>),
+    Object(Kind, Arc<Children>),
 }
 
-/// Converts JSON from the replica to a value.
-pub(crate) fn from_json<T: DeserializeOwned>(json: Value) -> Result<T, Error> {
-    serde_json::from_value(plain(json))
+pub(crate) type Children = BTreeMap<String, Node>;
+
+/// The layout or merge rule of an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// A struct or map in one register.
+    Whole,
+    /// A struct or map whose children have registers of their own.
+    Split,
+    Counter,
+    Set,
+    List,
+    Text,
 }
 
-/// Returns the JSON that the program would see, without marks.
-pub(crate) fn plain(json: Value) -> Value {
-    match json {
-        Value::Object(map) => map.into_iter().map(|(key, value)| (key, plain(value))).collect(),
-        Value::Array(mut items) => {
-            if let Some(Value::String(first)) = items.first_mut().filter(|first| is_marked(first)) {
-                if first == ONE {
-                    return items.pop().map_or(Value::Null, plain);
-                }
-                first.remove(0);
-            }
-            items.into_iter().map(plain).collect()
+impl Kind {
+    pub(crate) fn is_plain(self) -> bool {
+        matches!(self, Self::Whole | Self::Split)
+    }
+
+    /// Returns the stored name of a kind that its keys do not reveal.
+    fn tag(self) -> Option<&'static str> {
+        match self {
+            Self::Set => Some("set"),
+            Self::List => Some("list"),
+            Self::Whole | Self::Split | Self::Counter | Self::Text => None,
         }
-        scalar => scalar,
+    }
+
+    /// Recognises a merged type by its tag or its keys, and returns `plain` for any other object.
+    fn of(tag: Option<&str>, children: &Children, plain: Self) -> Self {
+        match tag {
+            Some("set") => Self::Set,
+            Some("list") => Self::List,
+            _ if text::is_text(children) => Self::Text,
+            _ if counter::is_counter(children) => Self::Counter,
+            _ => plain,
+        }
     }
 }
 
-/// Returns whether a text is `$one`, or was one before marks were added.
+impl Node {
+    pub(crate) const NULL: Self = Self::Scalar(Value::Null);
+
+    pub(crate) fn object(kind: Kind, children: Children) -> Self {
+        Self::Object(kind, Arc::new(children))
+    }
+
+    pub(crate) fn children(&self) -> Option<&Children> {
+        match self {
+            Self::Object(_, children) => Some(children),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn scalar(&self) -> Option<&Value> {
+        match self {
+            Self::Scalar(value) => Some(value),
+            _ => None,
+        }
+    }
+
+    /// Returns the descendant at a path of object keys.
+    pub(crate) fn at(&self, keys: &[String]) -> Option<&Self> {
+        keys.iter().try_fold(self, |node, key| node.children()?.get(key))
+    }
+
+    /// Returns a copy in which the descendant at a path is replaced or removed, or `None` if its parent is missing.
+    pub(crate) fn with(&self, keys: &[String], descendant: Option<Self>) -> Option<Self> {
+        let Some((key, rest)) = keys.split_first() else { return descendant };
+        let Self::Object(kind, children) = self else { return None };
+        let child =
+            if rest.is_empty() { descendant } else { Some(children.get(key)?.with(rest, descendant)?) };
+        let mut children = Children::clone(children);
+        match child {
+            Some(child) => children.insert(key.clone(), child),
+            None => children.remove(key),
+        };
+        Some(Self::object(*kind, children))
+    }
+
+    /// Returns the JSON that a program sees: counters as numbers, sets and lists as arrays, and texts as strings.
+    pub(crate) fn plain(&self) -> Value {
+        match self {
+            Self::Scalar(value) => value.clone(),
+            Self::Some(inner) => inner.plain(),
+            Self::Sequence(items) => items.iter().map(Self::plain).collect(),
+            Self::Object(Kind::Counter, children) => counter::sum(children).into(),
+            Self::Object(Kind::Text, children) => text::render(children).into(),
+            Self::Object(Kind::List, children) => children.values().map(Self::plain).collect(),
+            Self::Object(Kind::Set, children) => {
+                let element =
+                    |key: &String| serde_json::from_str(key).unwrap_or_else(|_| Value::from(&**key));
+                children.keys().map(element).collect()
+            }
+            Self::Object(Kind::Whole | Kind::Split, children) => {
+                children.iter().map(|(key, child)| (key.clone(), child.plain())).collect()
+            }
+        }
+    }
+
+    /// Parses the value of a register.
+    pub(crate) fn from_register(json: Value) -> Self {
+        let object = |tag: Option<&str>, map: serde_json::Map<String, Value>| {
+            let children = map.into_iter().map(|(key, value)| (key, Self::from_register(value))).collect();
+            Self::object(Kind::of(tag, &children, Kind::Whole), children)
+        };
+        match json {
+            Value::Object(map) => object(None, map),
+            Value::Array(mut items) if items.len() > 1 && items[0] == ONE => match items.pop() {
+                Some(Value::Object(map)) => object(items.get(1).and_then(Value::as_str), map),
+                inner => Self::Some(Arc::new(Self::from_register(inner.unwrap_or_default()))),
+            },
+            Value::Array(mut items) => {
+                if let Some(Value::String(first)) = items.first_mut().filter(|first| is_marked(first)) {
+                    first.remove(0);
+                }
+                Self::Sequence(items.into_iter().map(Self::from_register).collect())
+            }
+            scalar => Self::Scalar(scalar),
+        }
+    }
+
+    /// Returns the value of a register that holds all of this node.
+    pub(crate) fn to_register(&self) -> Value {
+        match self.nested() {
+            object @ Value::Object(_) => Value::Array(vec![ONE.into(), object]),
+            other => other,
+        }
+    }
+
+    /// Returns the JSON text of a value that is stored outside of registers: an event of a log, or a projected value.
+    pub(crate) fn to_json(&self) -> String {
+        self.nested().to_string()
+    }
+
+    /// Parses what [`Node::to_json`] returned. Malformed text, which only a faulty peer writes, reads as null.
+    pub(crate) fn parse(json: &[u8]) -> Self {
+        Self::from_register(serde_json::from_slice(json).unwrap_or_default())
+    }
+
+    fn nested(&self) -> Value {
+        match self {
+            Self::Scalar(value) => value.clone(),
+            Self::Some(inner) => Value::Array(vec![ONE.into(), inner.nested()]),
+            Self::Sequence(items) => {
+                let mut items: Vec<Value> = items.iter().map(Self::nested).collect();
+                if let Some(Value::String(first)) = items.first_mut().filter(|first| is_marked(first)) {
+                    first.insert(0, '$');
+                }
+                items.into()
+            }
+            Self::Object(kind, children) => {
+                let object = children.iter().map(|(key, child)| (key.clone(), child.nested())).collect();
+                match kind.tag() {
+                    Some(tag) => Value::Array(vec![ONE.into(), tag.into(), object]),
+                    None => object,
+                }
+            }
+        }
+    }
+}
+
+/// Converts JSON of a program, in which no list is a wrapper.
+impl From<Value> for Node {
+    fn from(json: Value) -> Self {
+        match json {
+            Value::Object(map) => {
+                Self::object(Kind::Whole, map.into_iter().map(|(key, value)| (key, value.into())).collect())
+            }
+            Value::Array(items) => Self::Sequence(items.into_iter().map(Self::from).collect()),
+            scalar => Self::Scalar(scalar),
+        }
+    }
+}
+
+/// Returns whether a value is `$one` with any number of further `$` before it.
 fn is_marked(first: &Value) -> bool {
     first.as_str().is_some_and(|text| text.starts_with('$') && text.trim_start_matches('$') == &ONE[1..])
 }
 
-/// What a part of a value is in the replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
-    /// An object here is split into registers.
-    Fields,
-    /// This is one register.
-    Register,
-    /// This is inside a register.
-    Inside,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Encoder(Part);
-
-impl Encoder {
-    /// The part that stands for a whole which a writer can exchange.
-    fn whole(self) -> Self {
-        match self.0 {
-            Part::Fields | Part::Register => Self(Part::Register),
-            Part::Inside => self,
-        }
-    }
-
-    fn object(self, map: Map<String, Value>) -> Value {
-        if self.0 == Part::Register && !map.is_empty() {
-            return Value::Array(vec![ONE.into(), map.into()]);
-        }
-        map.into()
-    }
-}
-
-fn list(mut items: Vec<Value>) -> Value {
-    if let Some(Value::String(first)) = items.first_mut().filter(|first| is_marked(first)) {
-        first.insert(0, '$');
-    }
-    items.into()
-}
-
-fn variant_of(name: &str, content: Value) -> Map<String, Value> {
-    Map::from_iter([(name.to_owned(), content)])
-}
-
-macro_rules! scalars {
-    ($($method:ident: $type:ty),*) => {
-        $(fn $method(self, value: $type) -> Result<Value, Error> {
-            ser::Serializer::$method(Plain, value)
-        })*
-    };
-}
-
-impl ser::Serializer for Encoder {
-    type Ok = Value;
-    type Error = Error;
-    type SerializeSeq = Items;
-    type SerializeTuple = Items;
-    type SerializeTupleStruct = Items;
-    type SerializeTupleVariant = Items;
-    type SerializeMap = Entries;
-    type SerializeStruct = Entries;
-    type SerializeStructVariant = Entries;
-
-    scalars! {
-        serialize_bool: bool, serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64,
-        serialize_i128: i128, serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64,
-        serialize_u128: u128, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8]
-    }
-
-    fn serialize_f32(self, value: f32) -> Result<Value, Error> {
-        self.serialize_f64(f64::from(value))
-    }
-
-    fn serialize_f64(self, value: f64) -> Result<Value, Error> {
-        if value.is_finite() {
-            Plain.serialize_f64(value)
-        } else {
-            Err(Error::custom(format!("{value} is no number that can be stored")))
-        }
-    }
-
-    fn serialize_none(self) -> Result<Value, Error> {
-        Ok(Value::Null)
-    }
-
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Value, Error> {
-        value.serialize(self.whole())
-    }
-
-    fn serialize_unit(self) -> Result<Value, Error> {
-        Ok(Value::Null)
-    }
-
-    fn serialize_unit_struct(self, _: &'static str) -> Result<Value, Error> {
-        Ok(Value::Null)
-    }
-
-    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<Value, Error> {
-        Ok(variant.into())
-    }
-
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        name: &'static str,
-        value: &T,
-    ) -> Result<Value, Error> {
-        match (name, self.0) {
-            (MERGED, Part::Register) => value.serialize(Self(Part::Fields)),
-            _ => value.serialize(self),
-        }
-    }
-
-    fn serialize_newtype_variant<T: Serialize + ?Sized>(
-        self,
-        _: &'static str,
-        _: u32,
-        variant: &'static str,
-        value: &T,
-    ) -> Result<Value, Error> {
-        let content = value.serialize(Self(Part::Inside))?;
-        Ok(self.whole().object(variant_of(variant, content)))
-    }
-
-    fn serialize_seq(self, _: Option<usize>) -> Result<Items, Error> {
-        Ok(Items { items: vec![], variant: None, encoder: self })
-    }
-
-    fn serialize_tuple(self, _: usize) -> Result<Items, Error> {
-        self.serialize_seq(None)
-    }
-
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Items, Error> {
-        self.serialize_seq(None)
-    }
-
-    fn serialize_tuple_variant(
-        self,
-        _: &'static str,
-        _: u32,
-        variant: &'static str,
-        _: usize,
-    ) -> Result<Items, Error> {
-        Ok(Items { items: vec![], variant: Some(variant), encoder: self.whole() })
-    }
-
-    fn serialize_map(self, _: Option<usize>) -> Result<Entries, Error> {
-        let inner = if self.0 == Part::Fields { Part::Register } else { Part::Inside };
-        Ok(Entries { map: Map::new(), key: None, variant: None, encoder: self, inner })
-    }
-
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Entries, Error> {
-        let inner = if self.0 == Part::Fields { Part::Fields } else { Part::Inside };
-        Ok(Entries { map: Map::new(), key: None, variant: None, encoder: self, inner })
-    }
-
-    fn serialize_struct_variant(
-        self,
-        _: &'static str,
-        _: u32,
-        variant: &'static str,
-        _: usize,
-    ) -> Result<Entries, Error> {
-        let encoder = self.whole();
-        Ok(Entries { map: Map::new(), key: None, variant: Some(variant), encoder, inner: Part::Inside })
-    }
-}
-
-/// A list in progress.
-struct Items {
-    items: Vec<Value>,
-    variant: Option<&'static str>,
-    encoder: Encoder,
-}
-
-impl ser::SerializeSeq for Items {
-    type Ok = Value;
-    type Error = Error;
-
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.items.push(value.serialize(Encoder(Part::Inside))?);
-        Ok(())
-    }
-
-    fn end(self) -> Result<Value, Error> {
-        let items = list(self.items);
-        Ok(match self.variant {
-            Some(variant) => self.encoder.object(variant_of(variant, items)),
-            None => items,
-        })
-    }
-}
-
-macro_rules! like_a_list {
-    ($($of:ident::$add:ident),*) => {
-        $(impl ser::$of for Items {
-            type Ok = Value;
-            type Error = Error;
-
-            fn $add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-                ser::SerializeSeq::serialize_element(self, value)
-            }
-
-            fn end(self) -> Result<Value, Error> {
-                ser::SerializeSeq::end(self)
-            }
-        })*
-    };
-}
-
-like_a_list!(
-    SerializeTuple::serialize_element,
-    SerializeTupleStruct::serialize_field,
-    SerializeTupleVariant::serialize_field
-);
-
-/// A map or struct in progress.
-struct Entries {
-    map: Map<String, Value>,
-    key: Option<String>,
-    variant: Option<&'static str>,
-    encoder: Encoder,
-    /// What the values are.
-    inner: Part,
-}
-
-impl Entries {
-    fn add<T: Serialize + ?Sized>(&mut self, key: String, value: &T) -> Result<(), Error> {
-        let value = value.serialize(Encoder(self.inner))?;
-        self.map.insert(key, value);
-        Ok(())
-    }
-
-    fn close(self) -> Value {
-        match self.variant {
-            Some(variant) => self.encoder.object(variant_of(variant, self.map.into())),
-            None => self.encoder.object(self.map),
-        }
-    }
-}
-
-impl ser::SerializeMap for Entries {
-    type Ok = Value;
-    type Error = Error;
-
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = Some(match key.serialize(Plain)? {
-            Value::String(text) => text,
-            Value::Number(number) => number.to_string(),
-            Value::Bool(is_true) => is_true.to_string(),
-            _ => return Err(Error::custom("a key of a map has to be a text, a number or a boolean")),
-        });
-        Ok(())
-    }
-
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        let key = self.key.take().ok_or_else(|| Error::custom("a value of a map comes after its key"))?;
-        self.add(key, value)
-    }
-
-    fn end(self) -> Result<Value, Error> {
-        Ok(self.close())
-    }
-}
-
-impl ser::SerializeStruct for Entries {
-    type Ok = Value;
-    type Error = Error;
-
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &'static str, value: &T) -> Result<(), Error> {
-        self.add(key.to_owned(), value)
-    }
-
-    fn end(self) -> Result<Value, Error> {
-        Ok(self.close())
-    }
-}
-
-impl ser::SerializeStructVariant for Entries {
-    type Ok = Value;
-    type Error = Error;
-
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &'static str, value: &T) -> Result<(), Error> {
-        self.add(key.to_owned(), value)
-    }
-
-    fn end(self) -> Result<Value, Error> {
-        Ok(self.close())
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use std::collections::BTreeMap;
-
-    use proptest::prelude::*;
-    use serde::Deserialize;
-    use serde_json::json;
-
-    use super::*;
-
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-    enum Payment {
-        Cash,
-        Card(String),
-        Split { card: u32, cash: u32 },
-        Both(u32, u32),
-    }
-
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-    struct Place {
-        city: String,
-        geo: Option<(f64, f64)>,
-    }
-
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-    struct Sale {
-        at: Place,
-        before: Option<Place>,
-        paid: Payment,
-        lines: Vec<Place>,
-        prices: BTreeMap<u16, Place>,
-        notes: Vec<String>,
-    }
-
-    fn place(city: &str) -> Place {
-        Place { city: city.into(), geo: None }
-    }
-
-    #[test]
-    fn what_can_be_exchanged_as_a_whole_is_one_register() {
-        let sale = Sale {
-            at: place("Köln"),
-            before: Some(place("Bonn")),
-            paid: Payment::Split { card: 3, cash: 4 },
-            lines: vec![place("a")],
-            prices: [(7, place("b"))].into(),
-            notes: vec!["$one".into(), "x".into()],
-        };
-        let json = to_json(&sale).unwrap();
-        assert_eq!(
-            json,
-            json!({
-                "at": {"city": "Köln", "geo": null},
-                "before": ["$one", {"city": "Bonn", "geo": null}],
-                "paid": ["$one", {"Split": {"card": 3, "cash": 4}}],
-                "lines": [{"city": "a", "geo": null}],
-                "prices": {"7": ["$one", {"city": "b", "geo": null}]},
-                "notes": ["$$one", "x"],
-            })
-        );
-        assert_eq!(from_json::<Sale>(json.clone()).unwrap(), sale);
-        assert_eq!(plain(json), serde_json::to_value(&sale).unwrap());
-    }
-
-    #[test]
-    fn what_json_cannot_say_is_refused() {
-        assert!(to_json(&f64::NAN).unwrap_err().to_string().contains("NaN"));
-        assert!(to_json(&BTreeMap::from([((1, 2), 3)])).is_err());
-        assert!(to_json(&u128::MAX).is_err());
-    }
-
-    fn any_json() -> impl Strategy<Value = Value> {
-        let text = prop_oneof!["[a-z$]{0,3}", Just("$one".to_owned()), Just("$$one".to_owned())];
-        let leaf = prop_oneof![
-            Just(Value::Null),
-            any::<bool>().prop_map(Value::from),
-            any::<i64>().prop_map(Value::from),
-            text.clone().prop_map(Value::from),
-        ];
-        leaf.prop_recursive(4, 32, 4, move |inner| {
-            prop_oneof![
-                prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-                prop::collection::btree_map(text.clone(), inner, 0..4)
-                    .prop_map(|map| map.into_iter().collect::<Value>()),
-            ]
-        })
-    }
-
-    proptest! {
-        #[test]
-        fn any_value_comes_back(json in any_json()) {
-            prop_assert_eq!(from_json::<Value>(to_json(&json).unwrap()).unwrap(), json);
-        }
-    }
-}
+mod tests;

@@ -1,29 +1,33 @@
-//! A set whose elements merge one by one.
+//! An add-wins set. Each element is a key, in the form of its JSON text.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 
-use serde::de::{DeserializeOwned, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde::ser::{Error as _, SerializeMap};
+use serde::de::{DeserializeOwned, Deserializer, Error as _};
+use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
+use serde_json::Value;
 
-use super::encoding_run;
-use crate::value::MERGED;
+use crate::value::context::{self, Source};
+use crate::value::encode::Merged;
+use crate::value::{Children, Kind, Node};
 
-/// A set to which several writers add, and from which they remove, at the same time.
+/// The value of each key.
+pub(crate) const PRESENT: Node = Node::Scalar(Value::Bool(true));
+
+/// A set to which several stores add, and from which they remove, concurrently.
 ///
-/// Law: after a merge an element is there if a writer added it who did not know of a removal, or if it was there and no
-/// writer removed it. So the addition wins over a concurrent removal.
-///
-/// The type works like the `BTreeSet` within.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Set<T: Ord>(BTreeSet<T>);
+/// After a merge it has every element that a store added and that no store removed after seeing that addition. It
+/// dereferences to a `BTreeSet`.
+#[derive(Debug, Clone)]
+pub struct Set<T: Ord> {
+    elements: BTreeSet<T>,
+    source: Option<Source>,
+}
 
 impl<T: Ord> Default for Set<T> {
     fn default() -> Self {
-        Self(BTreeSet::new())
+        Self::from_iter([])
     }
 }
 
@@ -31,73 +35,71 @@ impl<T: Ord> Deref for Set<T> {
     type Target = BTreeSet<T>;
 
     fn deref(&self) -> &BTreeSet<T> {
-        &self.0
+        &self.elements
     }
 }
 
 impl<T: Ord> DerefMut for Set<T> {
     fn deref_mut(&mut self) -> &mut BTreeSet<T> {
-        &mut self.0
+        &mut self.elements
     }
 }
 
 impl<T: Ord> FromIterator<T> for Set<T> {
     fn from_iter<I: IntoIterator<Item = T>>(elements: I) -> Self {
-        Self(elements.into_iter().collect())
+        Self { elements: elements.into_iter().collect(), source: None }
     }
 }
 
-/// The elements as keys of a map.
-struct Keys<'a, T>(&'a BTreeSet<T>);
+impl<T: Ord> PartialEq for Set<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.elements == other.elements
+    }
+}
 
-impl<T: Serialize> Serialize for Keys<'_, T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(self.0.len()))?;
-        for element in self.0 {
-            let key = serde_json::to_string(element).map_err(S::Error::custom)?;
-            map.serialize_entry(&key, &true)?;
-        }
-        map.end()
+impl<T: Ord> Eq for Set<T> {}
+
+impl<T: Ord> PartialOrd for Set<T> {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<T: Ord> Ord for Set<T> {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.elements.cmp(&other.elements)
+    }
+}
+
+/// Returns the keys of a set in any stored form, including a plain list.
+pub(crate) fn elements(node: &Node) -> Option<Children> {
+    match node {
+        Node::Object(Kind::Set | Kind::Split | Kind::Whole, keys) => Some(Children::clone(keys)),
+        Node::Sequence(items) => Some(items.iter().map(|item| (item.plain().to_string(), PRESENT)).collect()),
+        _ => None,
     }
 }
 
 impl<T: Ord + Serialize> Serialize for Set<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match encoding_run() {
-            Some(_) => serializer.serialize_newtype_struct(MERGED, &Keys(&self.0)),
-            None => self.0.serialize(serializer),
+        if !context::is_active() {
+            return self.elements.serialize(serializer);
         }
+        let key = |element| serde_json::to_string(element).map(|key| (key, Value::Null));
+        let keys: Result<serde_json::Map<_, _>, _> = context::suspended(|| self.iter().map(key).collect());
+        context::send(serializer, Merged::Set(self.source.clone()), &keys.map_err(S::Error::custom)?)
     }
 }
 
 impl<'de, T: Ord + DeserializeOwned> Deserialize<'de> for Set<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Elements(PhantomData))
-    }
-}
-
-struct Elements<T>(PhantomData<T>);
-
-impl<'de, T: Ord + DeserializeOwned> Visitor<'de> for Elements<T> {
-    type Value = Set<T>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a set")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Set<T>, A::Error> {
-        let mut elements = BTreeSet::new();
-        while let Some(element) = items.next_element()? {
-            elements.insert(element);
+        if !context::is_active() {
+            return BTreeSet::deserialize(deserializer).map(|elements| Self { elements, source: None });
         }
-        Ok(Set(elements))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Set<T>, A::Error> {
-        let mut elements = BTreeSet::new();
-        while let Some((key, IgnoredAny)) = map.next_entry::<String, IgnoredAny>()? {
-            elements.insert(serde_json::from_str(&key).map_err(A::Error::custom)?);
-        }
-        Ok(Set(elements))
+        let source = context::receive(deserializer)?;
+        let keys = elements(&source.baseline().node).ok_or_else(|| D::Error::custom("expected a set"))?;
+        let parsed: Result<_, _> =
+            context::suspended(|| keys.keys().map(|key| serde_json::from_str(key)).collect());
+        Ok(Self { elements: parsed.map_err(D::Error::custom)?, source: Some(source) })
     }
 }

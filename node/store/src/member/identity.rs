@@ -3,6 +3,7 @@
 //! Every fleet has one key pair, its *authority*, which only the first store holds. It enrols the key of every further
 //! store. The record that does so travels with the store, so others can check it without knowing the store before.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -26,6 +27,25 @@ const NAME_BYTES_MAX: usize = 63;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation(pub(crate) Identity);
 
+/// What a store may do in a space: see [`Store::invite_to`](crate::Store::invite_to).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Access {
+    /// It holds the space.
+    Read,
+    /// It also writes to it.
+    Write,
+}
+
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Read { "read" } else { "write" })
+    }
+}
+
+/// The access of a store to each of its spaces.
+pub(crate) type Spaces = BTreeMap<String, Access>;
+
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// The name under which the store writes.
@@ -35,7 +55,10 @@ pub(crate) struct Identity {
     /// The secret key of the authority, at the first store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) authority: Option<Hex<32>>,
-    /// The record that enrols the key. The first store writes its own when it opens.
+    /// The only spaces that the store holds, or `None` if it holds and writes all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spaces: Option<Spaces>,
+    /// The records that enrol the key, in hex and separated by commas. The first store writes its own when it opens.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) enrolment: String,
 }
@@ -51,14 +74,22 @@ impl Identity {
             fleet: Hex(fleet),
             key: Hex(random()?),
             authority,
+            spaces: None,
             enrolment: String::new(),
         })
     }
 
     /// Makes a further store of the same fleet. Its enrolment is still missing.
-    pub(crate) fn further(&self, name: &str) -> Result<Self, Error> {
+    pub(crate) fn further(&self, name: &str, spaces: Option<Spaces>) -> Result<Self, Error> {
         let key = Hex(random()?);
-        Ok(Self { name: clean(name), fleet: self.fleet, key, authority: None, enrolment: String::new() })
+        Ok(Self {
+            name: clean(name),
+            fleet: self.fleet,
+            key,
+            authority: None,
+            spaces,
+            enrolment: String::new(),
+        })
     }
 
     pub(crate) fn fleet(&self) -> FleetId {
@@ -79,7 +110,7 @@ impl Identity {
 
     /// The name of the document that enrols this key.
     pub(crate) fn member(&self) -> String {
-        format!("store-{}", self.author().short())
+        member_name(&self.author())
     }
 
     /// Reads the identity of the store in a directory, or `None` if there is none.
@@ -112,6 +143,11 @@ impl Identity {
         };
         write().map_err(Error::file(&path))
     }
+}
+
+/// Returns the name under which the fleet's documents list a key.
+pub(crate) fn member_name(key: &Author) -> String {
+    format!("store-{}", key.short())
 }
 
 impl fmt::Debug for Identity {

@@ -6,8 +6,9 @@ use std::path::Path;
 
 use driftless_core::event::version_vector::Vector;
 use driftless_sync::bundle::{Exporter, Head, Importer, Outline, Parts, Purpose};
-use driftless_sync::proto::{Interest, PeerKind};
 
+use super::exchange::kind_of;
+use crate::member::roster;
 use crate::{Error, Store};
 
 /// Bytes of a file that are read at a time.
@@ -17,7 +18,6 @@ impl Store {
     /// Writes everything that this store holds to a file, for stores without a connection.
     pub fn export(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let path = path.as_ref();
-        let party = self.party()?;
         let mut exporter = self.member()?.read(move |member| {
             let replica = &member.replica;
             let outlines: Vec<Outline> =
@@ -25,8 +25,8 @@ impl Store {
             let head = Head {
                 fleet: replica.fleet(),
                 purpose: Purpose::Hubs,
-                key: party.key,
-                maker: PeerKind::Hub { name: party.name, region: "store".to_owned() },
+                key: replica.author(),
+                maker: kind_of(&replica.author()),
                 boot: replica.boot(),
                 made_ms: 0,
                 position: replica.position(),
@@ -55,13 +55,21 @@ impl Store {
         let path = path.as_ref();
         let mut file = File::open(path).map_err(Error::file(path))?;
         let mut parts = Parts::default();
-        let mut importer = Importer::new(Interest::All);
+        let mut importer = Importer::new(roster::interest([self.identity()?.spaces.as_ref()]));
         let mut buffer = vec![0; READ_BYTES];
         loop {
             let read = file.read(&mut buffer).map_err(Error::file(path))?;
             if read == 0 {
                 parts.finish()?;
-                return Ok(self.member()?.read(move |member| importer.outcome(&member.replica).accepted)?);
+                return self.member()?.write(move |member| {
+                    // A store of this release exports its status with everything else.
+                    let is_older = |key: &_| {
+                        member.roster.member(key).is_some_and(|it| it.spaces.is_none())
+                            && member.roster.status(key).is_none()
+                    };
+                    member.publish_status(importer.head().map(|head| head.key).filter(is_older).as_ref())?;
+                    Ok(importer.outcome(&member.replica).accepted)
+                })?;
             }
             parts.push(&buffer[..read]);
             while let Some(part) = parts.take()? {

@@ -1,19 +1,24 @@
 //! Following the changes of entries, as an iterator or as a stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::marker::PhantomData;
+use std::ops::Bound;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use async_channel::Receiver;
-use driftless_core::replica::View;
+use driftless_core::store::Order;
 use futures_core::Stream;
 use serde::de::DeserializeOwned;
 
+use super::Mode;
+use super::entry::Entry;
+use super::range::with_prefix;
 use crate::home::{Home, Names};
 use crate::{Error, Store};
 
-/// Most changes that one look at the replica takes.
+/// Most changes or entries that one read of the replica takes.
 const CHANGES_MAX: usize = 1_024;
 
 /// An entry that changed.
@@ -40,9 +45,9 @@ pub struct Watch<T> {
     wanted: Wanted,
     /// Position in the replica's log up to which all changes were taken.
     position: u64,
-    /// The entries that exist, as the program knows them.
-    known: BTreeSet<String>,
-    ready: VecDeque<(String, Option<View>)>,
+    /// The entries that exist as the program knows them, each with a digest of its registers.
+    known: BTreeMap<String, u64>,
+    ready: VecDeque<(String, Option<Entry>)>,
     pending: Option<Looking>,
     is_over: bool,
     of: PhantomData<fn() -> T>,
@@ -61,27 +66,31 @@ impl Store {
 /// What a look at the replica found.
 struct News {
     position: u64,
-    changes: BTreeMap<String, Option<View>>,
-    /// Whether `changes` has every entry that exists, because the changes themselves are no longer kept.
-    is_all: bool,
+    changes: BTreeMap<String, Option<Entry>>,
+    /// The keys of all entries that exist, if the replica no longer keeps which ones were deleted.
+    existing: Option<BTreeSet<String>>,
 }
 
 impl<T: DeserializeOwned> Watch<T> {
     pub(crate) fn begin(store: &Store, prefix: &str) -> Result<(Vec<(String, T)>, Self), Error> {
         // The signal comes first, so no change escapes between the list and the watch.
+        store.names().check_readable(prefix)?;
         let signal = store.write(|home| home.watchers().add())?;
         let wanted = Wanted { names: store.names().clone(), prefix: prefix.to_owned() };
         let of = wanted.clone();
-        let news = store.read(move |home| of.all(home))??;
-        let views = news.changes.into_values().flatten();
-        let entries: Vec<(String, T)> =
-            views.map(|view| store.names().decode(&view)).collect::<Result<_, Error>>()?;
+        let news = store.read(move |home| of.changed_after(home, 0))??;
+        let found = Vec::from_iter(news.changes.into_iter().filter_map(|(key, entry)| Some((key, entry?))));
+        let known = found.iter().map(|(key, entry)| (key.clone(), digest(entry))).collect();
+        let entries: Vec<(String, T)> = found
+            .into_iter()
+            .map(|(key, entry)| Ok((key, store.live_value(&entry)?)))
+            .collect::<Result<_, Error>>()?;
         let watch = Self {
             store: store.clone(),
             signal: Box::pin(signal),
             wanted,
             position: news.position,
-            known: entries.iter().map(|(key, _)| key.clone()).collect(),
+            known,
             ready: VecDeque::new(),
             pending: None,
             is_over: false,
@@ -97,23 +106,21 @@ impl<T: DeserializeOwned> Watch<T> {
 
     fn take(&mut self, mut news: News) {
         self.position = news.position;
-        if news.is_all {
-            let gone = self.known.iter().filter(|key| !news.changes.contains_key(*key)).cloned();
-            let gone: Vec<String> = gone.collect();
-            news.changes.extend(gone.into_iter().map(|key| (key, None)));
+        if let Some(existing) = &news.existing {
+            news.changes.extend(
+                self.known.keys().filter(|key| !existing.contains(*key)).map(|key| (key.clone(), None)),
+            );
         }
-        for (key, view) in &news.changes {
-            match view {
-                Some(_) => self.known.insert(key.clone()),
-                None => self.known.remove(key),
-            };
-        }
+        news.changes.retain(|key, entry| match entry {
+            Some(entry) => self.known.insert(key.clone(), digest(entry)) != Some(digest(entry)),
+            None => self.known.remove(key).is_some(),
+        });
         self.ready.extend(news.changes);
     }
 
     fn next_ready(&mut self) -> Option<Result<Change<T>, Error>> {
-        let (key, view) = self.ready.pop_front()?;
-        Some(self.store.value(view).map(|value| Change { key, value }))
+        let (key, entry) = self.ready.pop_front()?;
+        Some(entry.map(|entry| self.store.live_value(&entry)).transpose().map(|value| Change { key, value }))
     }
 
     /// Returns what to do on the thread of the store to find the next changes.
@@ -134,7 +141,7 @@ impl<T: DeserializeOwned> Iterator for Watch<T> {
             }
             match self.store.read(self.look()).flatten() {
                 Ok(news) => {
-                    let is_quiet = news.changes.is_empty() && !news.is_all;
+                    let is_quiet = news.position == self.position;
                     self.take(news);
                     self.is_over = is_quiet && self.signal.recv_blocking().is_err();
                 }
@@ -190,12 +197,13 @@ impl<T: DeserializeOwned> Stream for WatchStream<T> {
 async fn next(store: Store, signal: Receiver<()>, wanted: Wanted, mut position: u64) -> Result<News, Error> {
     loop {
         let wanted = wanted.clone();
-        let found = store.read_async(move |home| wanted.news(home, position)).await??;
-        if !found.changes.is_empty() || found.is_all {
+        let found = store.read_in(Mode::Async, move |home| wanted.news(home, position)).await?;
+        if !found.changes.is_empty() || found.existing.is_some() {
             return Ok(found);
         }
-        position = found.position;
-        signal.recv().await.map_err(|_| Error::Closed)?;
+        if std::mem::replace(&mut position, found.position) == found.position {
+            signal.recv().await.map_err(|_| Error::Closed)?;
+        }
     }
 }
 
@@ -210,7 +218,9 @@ impl Wanted {
     /// Returns what changed after a position.
     fn news(&self, home: &dyn Home, position: u64) -> Result<News, Error> {
         let replica = home.replica();
-        let Ok(changed) = replica.changes(position, CHANGES_MAX) else { return self.all(home) };
+        let Ok(changed) = replica.changes(position, CHANGES_MAX) else {
+            return self.changed_after(home, position);
+        };
         let mut changes = BTreeMap::new();
         // With fewer changes than were asked for, everything durable has been seen.
         let seen = if changed.len() < CHANGES_MAX { Some(replica.position()) } else { None };
@@ -218,19 +228,45 @@ impl Wanted {
         for document in changed.into_iter().map(|change| change.document) {
             let key = self.names.key(&document).filter(|key| key.starts_with(&self.prefix));
             if let Some(key) = key.filter(|key| !changes.contains_key(*key)) {
-                changes.insert(key.to_owned(), replica.get(&document)?);
+                let entry = Entry::load(replica, document.clone())?;
+                changes.insert(key.to_owned(), entry.state.is_live().then_some(entry));
             }
         }
-        Ok(News { position, changes, is_all: false })
+        Ok(News { position, changes, existing: None })
     }
 
-    /// Returns every entry that exists.
-    fn all(&self, home: &dyn Home) -> Result<News, Error> {
-        let views = home.list(&self.names, &self.prefix, &BTreeMap::new())?.into_iter();
-        let changes = views.map(|view| {
-            let key = self.names.key(&view.document).unwrap_or_default().to_owned();
-            (key, Some(view))
-        });
-        Ok(News { position: home.replica().position(), changes: changes.collect(), is_all: true })
+    /// Finds the same by a scan of the entries.
+    fn changed_after(&self, home: &dyn Home, position: u64) -> Result<News, Error> {
+        let (mut range, mut changes, mut existing) =
+            (with_prefix(&self.names, &self.prefix), BTreeMap::new(), BTreeSet::new());
+        loop {
+            let page = home.replica().entries(&range, Order::Ascending, CHANGES_MAX)?;
+            let next = page.get(CHANGES_MAX - 1).map(|(last, _)| last.name().to_owned());
+            for entry in page.into_iter().map(Entry::of) {
+                let key = self.names.key_of(&entry.document);
+                changes.extend((entry.position > position).then(|| (key.clone(), Some(entry))));
+                existing.insert(key);
+            }
+            match next {
+                Some(last) => range.start = Bound::Excluded(last),
+                None => {
+                    return Ok(News {
+                        position: home.replica().position(),
+                        changes,
+                        existing: Some(existing),
+                    });
+                }
+            }
+        }
     }
+}
+
+/// Returns a digest of an entry's registers, which a snapshot or a write of equal values leaves as it is.
+fn digest(entry: &Entry) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for (path, values) in entry.state.registers() {
+        (path, entry.state.removals(path).len()).hash(&mut hasher);
+        values.iter().for_each(|stamped| stamped.value.hash(&mut hasher));
+    }
+    hasher.finish()
 }

@@ -5,16 +5,16 @@
 //!
 //! Each connection has a thread that reads and one that writes, and all of them share one thread for the network.
 
+mod link;
 mod pending;
 
-use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use driftless_core::ids::Author;
 use driftless_sync::quic::{client_config, server_config};
 use quinn::{Connection, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, TokioRuntime, VarInt};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -25,8 +25,9 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
+pub use self::link::{Link, LinkState};
 use self::pending::{Eviction, PendingConnections};
-use crate::stream::Until;
+use super::stream::Until;
 use crate::{Error, Store};
 
 /// The application protocol of these connections.
@@ -37,8 +38,6 @@ const NAME: &str = "driftless-store";
 const CONNECTIONS_MAX: usize = 256;
 /// Time for a connection and its greeting.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pauses between two attempts to connect: the first and the longest.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 
 impl Store {
     /// Serves other stores of the fleet at a UDP address, until the server is dropped. Port 0 takes a free one.
@@ -58,30 +57,6 @@ impl Store {
             Arc::downgrade(&serving),
         ));
         Ok(Server { address, serving })
-    }
-
-    /// Keeps this store equal with the one that serves at an address, until the link is dropped.
-    ///
-    /// The call returns at once. The link connects again whenever the connection ends. [`Link::problem`] tells what
-    /// keeps it from doing so.
-    pub fn connect(&self, address: impl ToSocketAddrs) -> Result<Link, Error> {
-        self.member()?;
-        let addresses: Vec<SocketAddr> = address.to_socket_addrs().map_err(failed)?.collect();
-        if addresses.is_empty() {
-            return Err(Error::Exchange("the address names no host".to_owned()));
-        }
-        let any = if addresses.iter().all(SocketAddr::is_ipv4) { "0.0.0.0:0" } else { "[::]:0" };
-        let network = Arc::new(Network::start(any, false)?);
-        let is_over = Arc::new(AtomicBool::new(false));
-        let problem = Arc::new(Mutex::new(None));
-        let linking = Linking {
-            store: self.clone(),
-            network: network.clone(),
-            is_over: is_over.clone(),
-            problem: problem.clone(),
-        };
-        let thread = thread::spawn(move || linking.run(&addresses));
-        Ok(Link { is_over, problem, thread: Some(thread), network })
     }
 }
 
@@ -185,7 +160,7 @@ impl Serving {
         let slots = self.slots.clone();
         threads.push(thread::spawn(move || {
             let mut slot = None;
-            let take_slot = || {
+            let take_slot = |_| {
                 slot = slots.try_acquire().ok();
                 if slot.is_none() || on_authenticated.send(()).is_err() {
                     connection.close(VarInt::from_u32(0), b"the store has too many connections");
@@ -196,71 +171,6 @@ impl Serving {
             }
             drop(slot);
         }));
-    }
-}
-
-/// A lasting connection to another store: see [`Store::connect`]. Dropping it ends the connection.
-pub struct Link {
-    is_over: Arc<AtomicBool>,
-    problem: Arc<Mutex<Option<String>>>,
-    thread: Option<JoinHandle<()>>,
-    network: Arc<Network>,
-}
-
-impl Link {
-    /// Returns why the last connection ended or could not be made, or `None` while there is one.
-    pub fn problem(&self) -> Option<String> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-}
-
-impl Drop for Link {
-    fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
-        self.network.close();
-        if let Some(thread) = self.thread.take() {
-            thread.thread().unpark();
-            // A panic on that thread has been printed, and the link ends in any case.
-            let _ = thread.join();
-        }
-    }
-}
-
-/// What the thread of a link works with.
-struct Linking {
-    store: Store,
-    network: Arc<Network>,
-    is_over: Arc<AtomicBool>,
-    problem: Arc<Mutex<Option<String>>>,
-}
-
-impl Linking {
-    /// Connects to one address after the other, until the link is dropped.
-    fn run(&self, addresses: &[SocketAddr]) {
-        let mut pause = PAUSES.0;
-        for address in addresses.iter().cycle() {
-            if self.is_over.load(Ordering::Relaxed) {
-                return;
-            }
-            let is_greeted = Cell::new(false);
-            let greeted = || {
-                is_greeted.set(true);
-                self.note(None);
-            };
-            let outcome = self.network.handle().block_on(dial(&self.network.endpoint, *address)).and_then(
-                |(connection, streams)| converse(&self.store, &connection, &self.network, streams, greeted),
-            );
-            let why =
-                outcome.map_or_else(|error| error.to_string(), |()| "the other side has ended it".to_owned());
-            self.note(Some(why));
-            // A store that turns this one away is asked less and less often.
-            pause = if is_greeted.get() { PAUSES.0 } else { (pause * 2).min(PAUSES.1) };
-            thread::park_timeout(pause);
-        }
-    }
-
-    fn note(&self, problem: Option<String>) {
-        *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
     }
 }
 
@@ -319,7 +229,7 @@ fn converse(
     connection: &Connection,
     network: &Network,
     (reader, writer): (RecvStream, SendStream),
-    greeted: impl FnOnce(),
+    greeted: impl FnOnce(Author),
 ) -> Result<(), Error> {
     let mut binding = [0; 32];
     connection
@@ -333,9 +243,9 @@ fn converse(
         sleep(HANDSHAKE_TIMEOUT).await;
         silent.close(VarInt::from_u32(0), b"no greeting in time");
     });
-    let outcome = store.exchange_over(reader, writer, Until::Ended, &binding, || {
+    let outcome = store.exchange_over(reader, writer, Until::Ended, &binding, |peer| {
         waiting.abort();
-        greeted();
+        greeted(peer);
     });
     waiting.abort();
     connection.close(VarInt::from_u32(0), b"the exchange is over");

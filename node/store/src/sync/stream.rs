@@ -3,10 +3,10 @@
 //! A stream begins with a greeting of each side. It proves that the sender holds the key that the fleet enrolled:
 //!
 //! ```text
-//! greeting = "driftless store 1\n" | length u32 | {fleet, key, nonce, member, enrolment} as JSON
+//! greeting = "driftless store 1\n" | length u32 | {fleet, key, nonce, member, enrolment, capabilities} as JSON
 //! proof    = signature [64] of the key over the binding and both greetings, the received one first
 //! message  = length u32 | one frame of the synchronisation protocol
-//!          | 0          the receiver holds everything that the sender holds
+//!          | 0          the receiver has acknowledged all that the sender held at the start
 //!          | 2³² - 1    the sender has ended
 //! ```
 //!
@@ -20,30 +20,34 @@ use std::time::{Duration, Instant};
 
 use driftless_core::ids::Author;
 use driftless_sync::proto::frame::FRAME_BYTES_MAX;
+use pollster::block_on;
 use serde::{Deserialize, Serialize};
 
-use crate::exchange::{Party, Turn};
+use super::exchange::{Arrived, Peer, Turn};
+use super::{Session, UNSETTLED};
 use crate::home::Home;
-use crate::identity::{Hex, random};
-use crate::sync::UNSETTLED;
+use crate::member::identity::{Hex, random};
+use crate::member::roster;
 use crate::{Error, Store};
 
 const MAGIC: &[u8; 18] = b"driftless store 1\n";
-/// Largest greeting, in bytes. It holds one enrolment.
-const GREETING_BYTES_MAX: usize = 16 << 10;
+/// Largest greeting, in bytes. It holds an enrolment, which takes about 1 KB for each space of a limited store.
+const GREETING_BYTES_MAX: usize = 1 << 20;
 /// The length that says that the receiver holds everything.
 const SETTLED: u32 = 0;
 /// The length that ends a stream.
 const ENDED: u32 = u32::MAX;
 /// Most frames that wait between the thread that reads and the exchange.
-const FRAMES_MAX: usize = 64;
+///
+/// That is more than a full window of events and of acknowledgements, so two sides that both write never deadlock.
+const FRAMES_MAX: usize = 512;
 /// Silence on a stream after which a store gives up what is not finished.
 const SILENCE: Duration = Duration::from_secs(120);
 
 /// When an exchange is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Until {
-    /// Once both stores hold the same.
+    /// Once each store has acknowledged what the other held at the start.
     Equal,
     /// When the stream ends.
     Ended,
@@ -52,18 +56,21 @@ pub(crate) enum Until {
 impl Store {
     /// Exchanges everything that one of two stores has and the other lacks, over any pair of byte streams.
     ///
-    /// The other side makes the same call, or [`Store::follow`]. The call returns once both hold the same. For a
-    /// [`std::net::TcpStream`], pass `&stream` twice. The stream should keep secrets, as TLS or SSH do, if the content
-    /// is one.
+    /// The other side makes the same call, or [`Store::follow`]. It returns `Ok` once each side has acknowledged all
+    /// that the other held at the start. For a [`std::net::TcpStream`], pass `&stream` twice. The stream is not
+    /// encrypted here, so use TLS or SSH for confidential data.
+    ///
+    /// Nothing can interrupt a blocking read of a borrowed stream. So that the call returns when a link goes silent,
+    /// give the stream a read and a write timeout, or use [`Store::sync_over_with_timeout`].
     pub fn sync_over(&self, reader: impl Read + Send, writer: impl Write) -> Result<(), Error> {
-        self.exchange_over(reader, writer, Until::Equal, &[], || ())
+        self.exchange_over(reader, writer, Until::Equal, &[], |_| ())
     }
 
     /// Keeps two stores equal over any pair of byte streams. Both sides send each write at once.
     ///
     /// The call returns when the other side ends the exchange, and fails when the stream does.
     pub fn follow(&self, reader: impl Read + Send, writer: impl Write) -> Result<(), Error> {
-        self.exchange_over(reader, writer, Until::Ended, &[], || ())
+        self.exchange_over(reader, writer, Until::Ended, &[], |_| ())
     }
 
     /// Greets the other side, calls `greeted` once both know each other, and exchanges.
@@ -73,47 +80,44 @@ impl Store {
         writer: impl Write,
         until: Until,
         binding: &[u8],
-        greeted: impl FnOnce(),
+        greeted: impl FnOnce(Author),
     ) -> Result<(), Error> {
         let mut reader = BufReader::new(reader);
         let mut writer = BufWriter::new(writer);
-        let (peer, dials) = self.greet(&mut reader, &mut writer, binding)?;
-        greeted();
+        let peer = self.greet(&mut reader, &mut writer, binding)?;
+        greeted(peer.key);
         let (sender, arrived) = sync_channel(FRAMES_MAX);
         let commits = self.member()?.write(|member| member.watchers().add())?;
-        let (exchange, turn) = self.exchange_with(peer, dials)?;
-        let outcome = std::thread::scope(|scope| {
+        let (session, turn) = Session::begin(self, peer)?;
+        std::thread::scope(|scope| {
             let waking = sender.clone();
             let wakes = commits.clone();
             scope.spawn(
                 move || while wakes.recv_blocking().is_ok() && waking.send(Message::Committed).is_ok() {},
             );
             scope.spawn(move || read_messages(&mut reader, &sender));
-            let outcome = self.converse(exchange, turn, &arrived, &mut writer, until);
+            let outcome = session.converse(turn, &arrived, &mut writer, until);
             commits.close();
             // The other side answers in the same way, which ends the thread that reads. It may also be gone.
             let _ = writer.write_all(&ENDED.to_be_bytes()).and_then(|()| writer.flush());
             drop(arrived);
             outcome
-        });
-        self.member()?.write(move |member| member.end(exchange))?;
-        outcome
+        })
     }
 
-    /// Exchanges greetings. Returns the other side, and whether this one speaks first.
-    fn greet(
-        &self,
-        reader: &mut impl Read,
-        writer: &mut impl Write,
-        binding: &[u8],
-    ) -> Result<(Party, bool), Error> {
+    /// Exchanges greetings. Returns the other side.
+    fn greet(&self, reader: &mut impl Read, writer: &mut impl Write, binding: &[u8]) -> Result<Peer, Error> {
         let identity = self.identity()?;
+        // The greater nonce dials. Release 0.2.0 reports too early that it is settled unless it is the one that dials.
+        let mut nonce = random::<32>()?;
+        nonce[..8].fill(0);
         let own = Greeting {
             fleet: identity.fleet,
             key: Hex(identity.author().0),
-            nonce: Hex(random()?),
+            nonce: Hex(nonce),
             member: identity.member(),
             enrolment: identity.enrolment.clone(),
+            capabilities: roster::capabilities(),
         };
         let own_bytes = serde_json::to_vec(&own).map_err(|error| Error::Exchange(error.to_string()))?;
         let send = |writer: &mut dyn Write, bytes: &[u8]| {
@@ -148,19 +152,17 @@ impl Store {
             return Err(Error::Stranger("the other side does not hold the key that it names".to_owned()));
         }
         self.member()?.write(move |member| {
-            member.take_enrolment(&peer.enrolment)?;
-            if member.replica.authority().is_enrolled(&key) && !member.replica.authority().is_revoked(&key) {
-                Ok((Party { key, name: peer.member }, own.nonce.0 > peer.nonce.0))
-            } else {
-                Err(Error::Stranger("the other store was not admitted to this fleet".to_owned()))
-            }
+            member.admit(&key, &peer.enrolment)?;
+            member.publish_status(peer.capabilities.is_empty().then_some(&key))?;
+            Ok(Peer { key, is_dialled: own.nonce.0 > peer.nonce.0, is_local: false })
         })?
     }
+}
 
+impl Session<'_> {
     /// Takes turns until the exchange is over.
     fn converse(
         &self,
-        exchange: u64,
         mut turn: Turn,
         arrived: &Receiver<Message>,
         writer: &mut impl Write,
@@ -178,7 +180,10 @@ impl Store {
             if let Some(reason) = turn.ended {
                 return Err(Error::Exchange(reason));
             }
-            let is_equal = told && heard && turn.is_settled;
+            if turn.has_refused && until == Until::Equal {
+                return Err(Error::Exchange(UNSETTLED.to_owned()));
+            }
+            let is_equal = told && heard;
             if is_equal && until == Until::Equal {
                 return Ok(());
             }
@@ -208,8 +213,8 @@ impl Store {
                 }
                 waits_since_ms = clock.now_ms();
             }
-            let now_ms = clock.now_ms();
-            turn = self.member()?.write(move |member| member.turn(exchange, frames, now_ms))??;
+            turn =
+                block_on(self.turn(Arrived { frames, is_peer_settled: heard, now_ms: clock.now_ms() })?)?;
         }
     }
 }
@@ -234,6 +239,9 @@ struct Greeting {
     nonce: Hex<32>,
     member: String,
     enrolment: String,
+    /// Release 0.2.0 sends none.
+    #[serde(default)]
+    capabilities: Vec<String>,
 }
 
 /// What arrives on a stream.

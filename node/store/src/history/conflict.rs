@@ -1,0 +1,287 @@
+//! Conflicts: the places at which concurrent writes differ, and settling them.
+
+use std::time::SystemTime;
+
+use driftless_core::document::{DELETED_PATH, DocumentState, Stamp};
+use driftless_core::event::Operation;
+use driftless_core::json::pointer;
+use driftless_core::name::Document;
+use driftless_core::replica::{EntryCommit, EntryWrite, HistoryEntry, Replica};
+use pollster::block_on;
+use serde_json::Value;
+
+use super::fields::{counter_key, field_keys, field_name};
+use super::time_at;
+use crate::home::Home;
+use crate::store::draft::{Draft, Pending, WithoutOrder, write_error};
+use crate::store::entry::{Codec, Entry, sides, state_after};
+use crate::store::{Mode, Origin};
+use crate::value::read::{Contest, Loser, Shown};
+use crate::value::{Node, ROOT};
+use crate::{Error, Store};
+
+/// The registers of an entry's labels begin with this.
+const LABELS: &str = "/metadata/";
+
+/// A field, or a whole entry, for which concurrent writes have different values.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Conflict {
+    /// The entry.
+    pub key: String,
+    /// The field, with dots between the names of nested ones. It is empty for the whole entry.
+    pub field: String,
+    /// The value that all stores show, and who wrote it.
+    pub shown: Side,
+    /// The values that lost.
+    pub others: Vec<Side>,
+    path: String,
+}
+
+/// One of the values in a conflict.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Side {
+    /// The value, or `None` if this side removed the field or deleted the entry.
+    pub value: Option<Value>,
+    /// The store, user or program that wrote.
+    pub by: String,
+    /// The writer's reason.
+    pub reason: String,
+    /// The time by the writer's clock.
+    pub time: SystemTime,
+    stamp: Stamp,
+    stored: Option<Node>,
+}
+
+impl Store {
+    /// Returns where concurrent writes differ, for the entries whose keys begin with a prefix.
+    ///
+    /// Every store shows the same side of each. A conflict ends with [`Store::settle`] or with a change of its field.
+    pub fn conflicts(&self, prefix: &str) -> Result<Vec<Conflict>, Error> {
+        block_on(self.conflicts_in(Mode::Blocking, prefix))
+    }
+
+    /// Ends a conflict by giving its field the value of one side, which may bring a deleted entry back.
+    ///
+    /// Fails with [`Error::StaleConflict`] if the field has been written since the conflict was listed.
+    pub fn settle(&self, conflict: &Conflict, side: &Side, reason: &str) -> Result<(), Error> {
+        block_on(self.settle_in(Mode::Blocking, conflict, side, reason))
+    }
+
+    pub(crate) async fn conflicts_in(&self, mode: Mode, prefix: &str) -> Result<Vec<Conflict>, Error> {
+        self.names().check_readable(prefix)?;
+        let (codec, prefix) = (self.codec().clone(), format!("{}{prefix}", self.names().prefix));
+        let conflicts = self.read_in(mode, move |home| {
+            let mut documents = home.replica().conflicted_entries(&codec.names.namespace, &prefix)?;
+            documents
+                .extend(codec.invalid_merges().keys().filter(|it| it.name().starts_with(&prefix)).cloned());
+            documents.sort_unstable();
+            documents.dedup();
+            let mut conflicts = vec![];
+            for document in documents {
+                conflicts.extend(Finder::new(home.replica(), &codec, document)?.conflicts()?);
+            }
+            Ok(conflicts)
+        });
+        conflicts.await
+    }
+
+    pub(crate) async fn settle_in(
+        &self,
+        mode: Mode,
+        conflict: &Conflict,
+        side: &Side,
+        reason: &str,
+    ) -> Result<(), Error> {
+        let (codec, document) = (self.codec().clone(), self.names().document(&conflict.key)?);
+        let (conflict, stamp, origin) = (conflict.clone(), side.stamp, self.origin(reason));
+        let settled = self.write_in(mode, move |home| {
+            let stale = || Error::StaleConflict(conflict.key.clone());
+            let mut finder = Finder::new(home.replica(), &codec, document)?;
+            let is_same = |now: &Conflict| now.path == conflict.path && now.stamps().eq(conflict.stamps());
+            let now = finder.conflicts()?.into_iter().find(is_same).ok_or_else(stale)?;
+            let side = [&now.shown]
+                .into_iter()
+                .chain(&now.others)
+                .find(|side| side.stamp == stamp)
+                .ok_or_else(stale)?;
+            let mut pending = Pending::new(finder.entry);
+            if now.path.starts_with(LABELS) {
+                return settle_label(
+                    home,
+                    &codec,
+                    pending.read.document.clone(),
+                    (now.path.clone(), side),
+                    origin,
+                );
+            }
+            let keys = field_keys(&now.path).unwrap_or_default();
+            let root = pending.value.take().unwrap_or(Node::NULL);
+            pending.value = root.with(&keys, side.stored.clone());
+            (pending.is_written, pending.confirmed) = (true, vec![now.path.clone()]);
+            let mut draft = Draft::default();
+            draft.entries.insert(pending.read.document.clone(), pending);
+            draft.commit(home, &codec.names, origin, WithoutOrder::Commit).map(drop)
+        });
+        settled.await
+    }
+}
+
+fn settle_label(
+    home: &mut dyn Home,
+    codec: &Codec,
+    document: Document,
+    (path, side): (String, &Side),
+    Origin { by, reason, time_ms }: Origin,
+) -> Result<(), Error> {
+    let operation = match &side.stored {
+        Some(label) => Operation::Put { path, value: label.to_json().into() },
+        None => Operation::Delete { path },
+    };
+    home.prepare()?;
+    let writes = vec![EntryWrite { document, operations: vec![operation] }];
+    let commit =
+        home.replica_mut().commit_entries(EntryCommit { writes, by, reason, time_ms, is_ordered: false });
+    commit.map(drop).map_err(|error| write_error(&codec.names, error))
+}
+
+impl Conflict {
+    fn stamps(&self) -> impl Iterator<Item = Stamp> {
+        [&self.shown].into_iter().chain(&self.others).map(|side| side.stamp)
+    }
+}
+
+/// Finds the conflicts of one entry. It reads the history only for sides that the registers do not hold whole.
+struct Finder<'a> {
+    replica: &'a Replica,
+    codec: &'a Codec,
+    entry: Entry,
+    history: Option<Vec<HistoryEntry>>,
+}
+
+impl<'a> Finder<'a> {
+    fn new(replica: &'a Replica, codec: &'a Codec, document: Document) -> Result<Self, Error> {
+        Ok(Self { replica, codec, entry: Entry::load(replica, document)?, history: None })
+    }
+
+    fn conflicts(&mut self) -> Result<Vec<Conflict>, Error> {
+        let state = self.entry.state.clone();
+        if let Some(deletion) = state.values(DELETED_PATH).first() {
+            let edits =
+                state.registers().filter(|(path, _)| *path != DELETED_PATH).flat_map(|(_, values)| values);
+            let Some(edit) = edits.map(|stamped| stamped.stamp).max() else { return Ok(vec![]) };
+            let others = vec![(edit, self.edited(edit, &[])?)];
+            return Ok(vec![self.conflict(ROOT, (deletion.stamp, None), others)]);
+        }
+        let shown = Shown::of(&state);
+        let mut conflicts = Vec::from_iter(self.invalid_merge(shown.root.as_ref())?);
+        if conflicts.is_empty() {
+            for contest in &shown.contests {
+                conflicts.push(self.contested(contest, shown.root.as_ref())?);
+            }
+        }
+        for lost in state.conflicts().into_iter().filter(|lost| lost.path.starts_with(LABELS)) {
+            let value =
+                |it: &driftless_core::document::Stamped| (it.stamp, Some(Node::parse(it.value.as_bytes())));
+            let others =
+                lost.losers.iter().map(value).chain(lost.removals.iter().map(|stamp| (*stamp, None)));
+            conflicts.push(self.conflict(&lost.path, value(&lost.winner), others.collect()));
+        }
+        Ok(conflicts)
+    }
+
+    /// Returns the conflict between whole values that a read has recorded: see [`Store::checked_value`].
+    fn invalid_merge(&mut self, merged: Option<&Node>) -> Result<Option<Conflict>, Error> {
+        let (document, state) = (&self.entry.document, self.entry.state.clone());
+        let mut invalid = self.codec.invalid_merges();
+        if invalid.get(document).is_none_or(|heads| heads != state.heads()) {
+            invalid.remove(document);
+            return Ok(None);
+        }
+        drop(invalid);
+        let mut sides =
+            sides(self.history()?, &state, merged).into_iter().map(|(stamp, node)| (stamp, Some(node)));
+        Ok(sides.next().map(|shown| self.conflict(ROOT, shown, sides.collect())))
+    }
+
+    fn contested(&mut self, contest: &Contest, root: Option<&Node>) -> Result<Conflict, Error> {
+        let keys = field_keys(&contest.path).unwrap_or_default();
+        let mut others = vec![];
+        for (stamp, loser) in &contest.losers {
+            others.push(match loser {
+                Loser::Value(node) => (*stamp, Some(node.clone())),
+                Loser::Removal => (*stamp, None),
+                Loser::Edit => (*stamp, self.edited(*stamp, &keys)?),
+            });
+        }
+        let shown = root.and_then(|root| root.at(&keys)).cloned();
+        let mut conflict = self.conflict(&contest.path, (contest.winner, shown), others);
+        // The offset of a counter means nothing by itself, so each side shows the value that it gives the counter.
+        if let Some(((field, _), root)) = counter_key(&contest.path).zip(root) {
+            conflict.field = field;
+            for side in conflict.others.iter_mut().chain([&mut conflict.shown]) {
+                let root = root.with(&keys, side.stored.clone());
+                side.value = root.and_then(|root| root.at(&keys[..keys.len() - 1]).map(Node::plain));
+            }
+        }
+        Ok(conflict)
+    }
+
+    /// Returns the value at a path as the writer of an edit left it.
+    ///
+    /// If trimming has removed that past, it returns the parts that the edit wrote.
+    fn edited(&mut self, edit: Stamp, keys: &[String]) -> Result<Option<Node>, Error> {
+        let state = self.entry.state.clone();
+        let history = self.history()?;
+        // A large write ends with the last of its continuations.
+        let mut parts = history.iter().skip_while(|row| row.event.id() != edit.id);
+        let last = parts
+            .next()
+            .map(|first| parts.take_while(|row| row.event.continues_write()).last().unwrap_or(first));
+        let past =
+            last.and_then(|row| state_after(history, &[row.event.id()]).ok()).filter(DocumentState::is_live);
+        Ok(Shown::of(past.as_ref().unwrap_or(&state)).root.and_then(|root| root.at(keys).cloned()))
+    }
+
+    fn history(&mut self) -> Result<&[HistoryEntry], Error> {
+        Ok(match &mut self.history {
+            Some(history) => history,
+            none => none.insert(self.replica.history(&self.entry.document)?),
+        })
+    }
+
+    fn conflict(
+        &self,
+        path: &str,
+        shown: (Stamp, Option<Node>),
+        others: Vec<(Stamp, Option<Node>)>,
+    ) -> Conflict {
+        let side = |(stamp, stored): (Stamp, Option<Node>)| {
+            let (by, reason, time_ms) = self.origin(stamp).unwrap_or_default();
+            Side {
+                value: stored.as_ref().map(Node::plain),
+                by,
+                reason,
+                time: time_at(time_ms),
+                stamp,
+                stored,
+            }
+        };
+        Conflict {
+            key: self.codec.names.key_of(&self.entry.document),
+            field: field_name(path).unwrap_or_else(|| Vec::from_iter(pointer::keys(path)).join(".")),
+            shown: side(shown),
+            others: others.into_iter().map(side).collect(),
+            path: path.to_owned(),
+        }
+    }
+
+    fn origin(&self, stamp: Stamp) -> Option<(String, String, u64)> {
+        let origin = self.entry.state.origin(&stamp.id);
+        origin.map(|it| (it.by.to_string(), it.reason.to_string(), it.time_ms)).or_else(|| {
+            let header = self.history.iter().flatten().find(|row| row.event.id() == stamp.id)?.event.header();
+            Some((header.by.clone(), header.reason.clone(), header.time_ms))
+        })
+    }
+}

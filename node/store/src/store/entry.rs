@@ -1,0 +1,216 @@
+//! An entry as it was read from the replica, and its conversion to the program's type.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+
+use driftless_core::document::{DocumentState, Stamp};
+use driftless_core::ids::EventId;
+use driftless_core::name::Document;
+use driftless_core::replica::{HistoryEntry, PastError, Replica, StoredEntry};
+use serde::de::DeserializeOwned;
+
+use crate::home::Names;
+use crate::merged::position;
+use crate::value::Node;
+use crate::value::change::IgnoredFields;
+use crate::value::context::Location;
+use crate::value::decode::decode;
+use crate::value::read::Shown;
+use crate::{Error, Store};
+
+/// Most ignored fields, and most invalid merges, that a store remembers. It does not record further ones.
+const REMEMBERED_MAX: usize = 16_384;
+
+/// The version of an entry, for [`Transaction::expect`](crate::Transaction::expect).
+///
+/// It changes with every write, and is equal at all stores that have the same writes of the entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Version(u64);
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for Version {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let parsed = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
+        parsed
+            .map(Self)
+            .ok_or_else(|| Error::Parse { text: text.chars().take(80).collect(), expected: "version" })
+    }
+}
+
+/// The registers of an entry at one moment. They are empty if the entry never existed.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(crate) document: Document,
+    /// The position in the replica's log at which the entry last changed, or 0.
+    pub(crate) position: u64,
+    pub(crate) state: Arc<DocumentState>,
+}
+
+impl Entry {
+    pub(crate) fn load(replica: &Replica, document: Document) -> Result<Self, Error> {
+        Ok(match replica.entry(&document)? {
+            Some(stored) => Self::of((document, stored)),
+            None => Self { document, position: 0, state: Arc::default() },
+        })
+    }
+
+    pub(crate) fn of((document, stored): (Document, StoredEntry)) -> Self {
+        Self { document, position: stored.version, state: stored.state }
+    }
+
+    /// Returns the version, or `None` if the entry does not exist.
+    pub(crate) fn version(&self) -> Option<Version> {
+        let digest =
+            |digest: u64, head: &EventId| digest ^ u64::from_be_bytes(std::array::from_fn(|at| head.0[at]));
+        self.state.is_live().then(|| Version(self.state.heads().iter().fold(0, digest)))
+    }
+}
+
+/// What one run of a store needs to convert between entries and the program's values.
+#[derive(Debug)]
+pub(crate) struct Codec {
+    pub(crate) names: Names,
+    /// The name under which this run adds to counters and edits texts.
+    pub(crate) writer: String,
+    tag: [u8; position::TAG],
+    fleet: Location,
+    ignored: RwLock<IgnoredFields>,
+    /// Entries whose merged value was found to be invalid, each with the heads that it had.
+    invalid_merges: Mutex<BTreeMap<Document, Vec<EventId>>>,
+}
+
+impl Codec {
+    pub(crate) fn new(names: Names, writer: String, fleet: &[u8]) -> Self {
+        let tag = position::tag();
+        let tag = std::array::from_fn(|at| tag.as_bytes()[at]);
+        let fleet = Location::root(fleet).child(&names.namespace);
+        Self { names, writer, tag, fleet, ignored: RwLock::default(), invalid_merges: Mutex::default() }
+    }
+
+    pub(crate) fn location(&self, entry: &Entry) -> Location {
+        self.fleet.child(entry.document.name()).child(entry.state.incarnation().to_be_bytes())
+    }
+
+    pub(crate) fn ignored(&self) -> RwLockReadGuard<'_, IgnoredFields> {
+        self.ignored.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn invalid_merges(&self) -> MutexGuard<'_, BTreeMap<Document, Vec<EventId>>> {
+        self.invalid_merges.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deserializes a value of an entry, and remembers the fields that the type ignores so that a `put` keeps them.
+    pub(crate) fn decode<T: DeserializeOwned>(
+        &self,
+        document: &Document,
+        node: Option<&Node>,
+        location: Location,
+    ) -> Result<T, Error> {
+        let decoded = decode(node, location, self.tag);
+        let decoded = decoded.map_err(|source| Error::Decode { key: self.names.key_of(document), source })?;
+        if !decoded.ignored.iter().all(|field| self.ignored().contains(field)) {
+            let mut ignored = self.ignored.write().unwrap_or_else(PoisonError::into_inner);
+            let room = REMEMBERED_MAX.saturating_sub(ignored.len());
+            ignored.extend(decoded.ignored.into_iter().take(room));
+        }
+        Ok(decoded.value)
+    }
+}
+
+impl Store {
+    /// Returns the value of an entry, or `None` if it does not exist.
+    pub(crate) fn value<T: DeserializeOwned>(&self, entry: &Entry) -> Result<Option<T>, Error> {
+        entry.state.is_live().then(|| self.live_value(entry)).transpose()
+    }
+
+    pub(crate) fn live_value<T: DeserializeOwned>(&self, entry: &Entry) -> Result<T, Error> {
+        Ok(self.checked_value(entry, Shown::of(&entry.state).root.as_ref())?.0)
+    }
+
+    /// Deserializes the merged value of an entry.
+    ///
+    /// A type can have invariants that the store cannot see. If the value of each concurrent side meets them and only
+    /// their merge does not, this returns the latest side instead, with its node, and records a conflict.
+    pub(crate) fn checked_value<T: DeserializeOwned>(
+        &self,
+        entry: &Entry,
+        merged: Option<&Node>,
+    ) -> Result<(T, Option<Node>), Error> {
+        let (codec, document) = (self.codec(), &entry.document);
+        let decode = |node: Option<&Node>| codec.decode::<T>(document, node, codec.location(entry));
+        let error = match decode(merged) {
+            Ok(value) => return Ok((value, None)),
+            Err(error) if entry.state.heads().len() < 2 => return Err(error),
+            Err(error) => error,
+        };
+        let of = document.clone();
+        let history = self.read(move |home| home.replica().history(&of))??;
+        let sides = sides(&history, &entry.state, merged);
+        let Some((_, latest)) = sides.first() else { return Err(error) };
+        if sides.iter().any(|(_, side)| decode(Some(side)).is_err()) {
+            return Err(error);
+        }
+        let mut invalid = codec.invalid_merges();
+        if invalid.len() < REMEMBERED_MAX {
+            invalid.insert(document.clone(), entry.state.heads().to_vec());
+        }
+        Ok((decode(Some(latest))?, Some(latest.clone())))
+    }
+}
+
+/// Returns the value at each head of an entry, the latest first, with the merged counters, sets, lists and texts.
+pub(crate) fn sides(
+    history: &[HistoryEntry],
+    state: &DocumentState,
+    merged: Option<&Node>,
+) -> Vec<(Stamp, Node)> {
+    let heads =
+        history.iter().filter(|row| state.heads().contains(&row.event.id()) && row.effect.is_effective());
+    let side = |row: &HistoryEntry| {
+        let past = state_after(history, &[row.event.id()]).ok()?;
+        let node =
+            Shown::of(&past).root.filter(|_| past.is_live() && past.incarnation() == state.incarnation())?;
+        Some((Stamp::of(&row.event), with_merged_types(node, merged)))
+    };
+    let mut sides: Vec<_> = heads.filter_map(side).collect();
+    sides.sort_by_key(|(stamp, _)| std::cmp::Reverse(state.precedence(*stamp)));
+    sides
+}
+
+/// Returns the state of an entry as a store had it that knew these events and their ancestors.
+pub(crate) fn state_after(history: &[HistoryEntry], events: &[EventId]) -> Result<DocumentState, PastError> {
+    let mut wanted = BTreeSet::from_iter(events.iter().copied());
+    // The history is in causal order, so each event is met before its dependencies.
+    let ancestors = history.iter().rev().filter(|row| {
+        let is_wanted = wanted.remove(&row.event.id());
+        wanted.extend(row.event.header().dependencies.iter().filter(|_| is_wanted));
+        is_wanted
+    });
+    Ok(DocumentState::rebuild(ancestors.map(|row| (&*row.event, row.effect)))?)
+}
+
+fn with_merged_types(side: Node, merged: Option<&Node>) -> Node {
+    match (&side, merged) {
+        (Node::Object(kind, _), Some(merged @ Node::Object(other, _)))
+            if !kind.is_plain() && kind == other =>
+        {
+            merged.clone()
+        }
+        (Node::Object(kind, children), Some(Node::Object(_, merged))) if kind.is_plain() => {
+            let child = |(key, child): (&String, &Node)| {
+                (key.clone(), with_merged_types(child.clone(), merged.get(key)))
+            };
+            Node::object(*kind, children.iter().map(child).collect())
+        }
+        _ => side,
+    }
+}

@@ -1,0 +1,147 @@
+//! The dialling side of QUIC: a link that reconnects by itself, and reports its state.
+
+use std::cell::Cell;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use driftless_core::ids::Author;
+
+use super::{Network, converse, dial, failed};
+use crate::space::receipt::{poll, poll_async};
+use crate::{Error, Receipt, Store};
+
+/// The first and the longest pause between two attempts to connect.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+
+impl Store {
+    /// Keeps this store in sync with the one that serves at an address, until the link is dropped.
+    ///
+    /// The call returns at once, and the link reconnects whenever its connection ends.
+    pub fn connect(&self, address: impl ToSocketAddrs) -> Result<Link, Error> {
+        self.member()?;
+        let addresses: Vec<SocketAddr> = address.to_socket_addrs().map_err(failed)?.collect();
+        if addresses.is_empty() {
+            return Err(Error::Exchange("the address names no host".to_owned()));
+        }
+        let any = if addresses.iter().all(SocketAddr::is_ipv4) { "0.0.0.0:0" } else { "[::]:0" };
+        let shared = Arc::new(Shared {
+            store: self.clone(),
+            network: Network::start(any, false)?,
+            is_over: AtomicBool::new(false),
+            status: Mutex::new(Status { state: LinkState::Connecting, peer: None }),
+        });
+        let running = shared.clone();
+        Ok(Link { shared, thread: Some(thread::spawn(move || running.run(&addresses))) })
+    }
+}
+
+/// A lasting connection to another store: see [`Store::connect`]. Dropping it ends the connection.
+pub struct Link {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// The state of a [`Link`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LinkState {
+    /// The first attempt to connect is in progress.
+    Connecting,
+    /// Both stores have authenticated. A peer that goes silent is noticed when the connection times out.
+    Connected,
+    /// The last connection ended or could not be made, for this reason. The link keeps trying.
+    Disconnected(String),
+}
+
+impl Link {
+    /// Returns the state of the connection. [`Link::wait_for`] tells whether writes have arrived.
+    pub fn state(&self) -> LinkState {
+        self.shared.status().state.clone()
+    }
+
+    /// Returns why there is no connection, or `None` while there is one.
+    pub fn problem(&self) -> Option<String> {
+        match self.state() {
+            LinkState::Connecting => Some("the other store has not answered yet".to_owned()),
+            LinkState::Connected => None,
+            LinkState::Disconnected(reason) => Some(reason),
+        }
+    }
+
+    /// Waits until the other store has acknowledged that the writes of a receipt are on its disk.
+    ///
+    /// Fails with [`Error::Unacknowledged`] after the timeout.
+    pub fn wait_for(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
+        poll(timeout, || self.shared.is_acknowledged(receipt))
+    }
+
+    /// Does what [`Link::wait_for`] does without blocking.
+    pub async fn wait_for_async(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
+        let (shared, receipt) = (self.shared.clone(), receipt.clone());
+        poll_async(timeout, move || shared.is_acknowledged(&receipt)).await
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.network.close();
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            // A panic on that thread has been printed, and the link ends in any case.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// What a link and its thread share.
+struct Shared {
+    store: Store,
+    network: Network,
+    is_over: AtomicBool,
+    status: Mutex<Status>,
+}
+
+struct Status {
+    state: LinkState,
+    /// The store that authenticated last.
+    peer: Option<Author>,
+}
+
+impl Shared {
+    /// Connects to one address after the other, until the link is dropped.
+    fn run(&self, addresses: &[SocketAddr]) {
+        let mut pause = PAUSES.0;
+        for address in addresses.iter().cycle().take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
+            let is_greeted = Cell::new(false);
+            let greeted = |peer| {
+                is_greeted.set(true);
+                *self.status() = Status { state: LinkState::Connected, peer: Some(peer) };
+            };
+            let dialled = self.network.handle().block_on(dial(&self.network.endpoint, *address));
+            let outcome = dialled.and_then(|(connection, streams)| {
+                converse(&self.store, &connection, &self.network, streams, greeted)
+            });
+            let reason =
+                outcome.map_or_else(|error| error.to_string(), |()| "the other side has ended it".to_owned());
+            self.status().state = LinkState::Disconnected(reason);
+            // A store that turns this one away is asked less and less often.
+            pause = if is_greeted.get() { PAUSES.0 } else { (pause * 2).min(PAUSES.1) };
+            thread::park_timeout(pause);
+        }
+    }
+
+    fn is_acknowledged(&self, receipt: &Receipt) -> Result<bool, Error> {
+        let (Some(peer), commits) = (self.status().peer, receipt.0.clone()) else { return Ok(false) };
+        let member = self.store.member()?;
+        Ok(member
+            .read(move |member| commits.iter().all(|commit| member.holders(commit).any(|it| it == peer)))?)
+    }
+
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

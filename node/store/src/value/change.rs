@@ -1,0 +1,221 @@
+//! Applies what a program changed to a stored value: a three-way merge of the stored node with the program's value
+//! before and after the change.
+//!
+//! Whatever the program left as it was keeps its stored form, including fields that its type does not declare. An
+//! object keeps its stored layout unless the new value needs another one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::context::{Baseline, Location, Source};
+use super::encode::{Encoded, Fields, Merged, Shape};
+use super::{Children, Kind, Node};
+use crate::merged::{counter, text};
+
+/// Stored fields that the program's structs were seen to ignore, each with the struct's name.
+pub(crate) type IgnoredFields = BTreeSet<(&'static str, String)>;
+
+/// The application of one value.
+pub(crate) struct Change<'a> {
+    /// The name under which this run of the store adds to counters and edits texts.
+    pub(crate) writer: &'a str,
+    /// Tells a write without a previous value which stored fields the program cannot know.
+    pub(crate) ignored: &'a IgnoredFields,
+    /// The new baselines of the merged types in the value, which take effect once the write is committed.
+    pub(crate) baselines: Vec<(Source, Baseline)>,
+}
+
+/// A position in the value, with what is stored there and what the program read there.
+#[derive(Clone, Copy)]
+pub(crate) struct Slot<'a> {
+    pub(crate) stored: Option<&'a Node>,
+    pub(crate) before: Option<&'a Encoded>,
+    pub(crate) location: Location,
+    pub(crate) nesting: Nesting,
+}
+
+/// What contains a value, which decides whether an object is split.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Nesting {
+    /// The entry itself or a struct, from which the value cannot be removed.
+    Field,
+    /// A map, a list or an option.
+    Element,
+    /// A register.
+    Register,
+}
+
+impl<'a> Slot<'a> {
+    /// A new position within a register.
+    pub(super) const NEW: Self =
+        Self { stored: None, before: None, location: Location::NOWHERE, nesting: Nesting::Register };
+
+    pub(super) fn child(self, key: &str, stored: Option<&'a Node>, nesting: Nesting) -> Self {
+        let before = self.before.and_then(Encoded::fields).and_then(|fields| fields.get(key));
+        let nesting = if self.nesting == Nesting::Register { self.nesting } else { nesting };
+        Self { stored, before, location: self.location.child(key), nesting }
+    }
+
+    /// Returns the baseline of a merged type if it was read at this very position.
+    pub(crate) fn baseline(self, source: Option<&Source>) -> Option<Baseline> {
+        source.filter(|source| source.is_at(self.location) && self.stored.is_some()).map(Source::baseline)
+    }
+}
+
+impl Encoded {
+    /// Returns the value as it would be stored where there was none.
+    pub(crate) fn to_node(&self) -> Node {
+        Change { writer: "0000000000000000", ignored: &IgnoredFields::new(), baselines: vec![] }
+            .apply(Slot::NEW, self)
+    }
+}
+
+impl Change<'_> {
+    /// Returns what a slot holds after the program has set it to `after`.
+    pub(crate) fn apply(&mut self, slot: Slot<'_>, after: &Encoded) -> Node {
+        if let Some(stored) = slot.stored.filter(|_| slot.before == Some(after)) {
+            return stored.clone();
+        }
+        match (after, slot.stored) {
+            (Encoded::Scalar(Value::Number(number)), Some(Node::Object(Kind::Counter, _)))
+                if number.is_i64() =>
+            {
+                counter::Counter::new(number.as_i64().unwrap_or(0)).apply(self, slot)
+            }
+            (Encoded::Scalar(Value::String(new)), Some(Node::Object(Kind::Text, _))) => {
+                text::Text::new(new).apply(self, slot)
+            }
+            (Encoded::Scalar(scalar), _) => Node::Scalar(scalar.clone()),
+            (Encoded::Skipped, _) => Node::NULL,
+            (Encoded::Some(inner), _) => self.some(slot, inner),
+            (Encoded::Sequence(items), Some(Node::Object(Kind::Set, _))) => self.set_of_items(slot, items),
+            (Encoded::Sequence(items), Some(Node::Object(Kind::List, stored))) => {
+                self.list_of_items(slot, stored, &Vec::from_iter(items))
+            }
+            (Encoded::Sequence(items), _) => self.sequence(slot, items),
+            (Encoded::Object(shape, fields), _) => self.object(slot, *shape, fields, after.has_merged()),
+            (Encoded::Merged(Merged::Counter(counter), _), _) => counter.apply(self, slot),
+            (Encoded::Merged(Merged::Text(text), _), _) => text.apply(self, slot),
+            (Encoded::Merged(Merged::Set(source), keys), _) => self.set(slot, source.as_ref(), keys.keys()),
+            (Encoded::Merged(Merged::List(source), elements), _) => {
+                self.list(slot, source.as_ref(), elements)
+            }
+            (Encoded::Merged(Merged::Map(source), elements), _) => {
+                let stored =
+                    slot.stored.filter(|node| matches!(node, Node::Object(kind, _) if kind.is_plain()));
+                let stored = stored.and_then(Node::children).cloned().unwrap_or_default();
+                let read =
+                    slot.baseline(source.as_ref()).and_then(|baseline| baseline.node.children().cloned());
+                let kind = if slot.nesting == Nesting::Register { Kind::Whole } else { Kind::Split };
+                let source = source.as_ref().filter(|_| read.is_some());
+                self.keyed(slot, kind, (source, read.as_ref().unwrap_or(&stored)), &stored, elements)
+            }
+        }
+    }
+
+    /// Returns whether setting a slot to `after` would change nothing.
+    pub(super) fn is_unchanged(&self, slot: Slot<'_>, after: &Encoded) -> bool {
+        match slot.before {
+            Some(before) => before == after,
+            None => slot.stored == Some(&Change { baselines: vec![], ..*self }.apply(slot, after)),
+        }
+    }
+
+    fn some(&mut self, slot: Slot<'_>, inner: &Encoded) -> Node {
+        let stored = match slot.stored {
+            Some(Node::Some(inner)) => Some(&**inner),
+            stored => stored,
+        };
+        let before = match slot.before {
+            Some(Encoded::Some(inner)) => Some(&**inner),
+            _ => None,
+        };
+        let nesting = if slot.nesting == Nesting::Field { Nesting::Element } else { slot.nesting };
+        match self.apply(Slot { stored, before, nesting, ..slot }, inner) {
+            node @ (Node::Scalar(Value::Null) | Node::Some(_)) => Node::Some(Arc::new(node)),
+            node => node,
+        }
+    }
+
+    fn object(&mut self, slot: Slot<'_>, shape: Shape, fields: &Fields, has_merged: bool) -> Node {
+        let none = Children::new();
+        let (stored_kind, stored) = match slot.stored {
+            Some(Node::Object(kind, children)) if kind.is_plain() => (Some(*kind), &**children),
+            _ => (None, &none),
+        };
+        let before = slot.before.and_then(Encoded::fields).filter(|_| stored_kind.is_some());
+        let slot = Slot { before: slot.before.filter(|_| before.is_some()), ..slot };
+        let is_unknown = |key: &String| match (before, shape) {
+            (Some(before), _) => !before.contains_key(key),
+            (None, Shape::Struct(name)) => self.ignored.contains(&(name, key.clone())),
+            (None, Shape::Map | Shape::Atomic) => false,
+        };
+        let (unknown, lost): (Vec<_>, Vec<_>) =
+            stored.keys().filter(|key| !fields.contains_key(*key)).partition(|key| is_unknown(key));
+        // A struct that loses fields may be an untagged enum with another variant.
+        let is_replaced = shape != Shape::Map && !lost.is_empty();
+        let may_split = slot.nesting == Nesting::Field || has_merged;
+        let is_split = match stored_kind {
+            _ if shape == Shape::Atomic || slot.nesting == Nesting::Register => false,
+            _ if is_replaced => has_merged,
+            Some(Kind::Whole) => has_merged || (may_split && shape != Shape::Map),
+            Some(_) => true,
+            None => may_split,
+        };
+        let nesting = match shape {
+            _ if !is_split => Nesting::Register,
+            Shape::Map => Nesting::Element,
+            Shape::Struct(_) | Shape::Atomic => Nesting::Field,
+        };
+        let kept = unknown.into_iter().filter(|_| !is_replaced || shape != Shape::Atomic);
+        let mut children: Children = kept.map(|key| (key.clone(), stored[key].clone())).collect();
+        for (key, field) in fields {
+            let child = slot.child(key, stored.get(key), nesting);
+            match child.stored {
+                // The program has filled in a default, or has left out one that is stored.
+                None if child.before == Some(field) && !is_replaced => {}
+                Some(stored) if child.before == Some(field) => {
+                    drop(children.insert(key.clone(), stored.clone()))
+                }
+                _ if matches!(field, Encoded::Skipped) => {}
+                _ => drop(children.insert(key.clone(), self.apply(child, field))),
+            }
+        }
+        match slot.stored {
+            Some(node) if stored_kind.is_some() && children == *stored => node.clone(),
+            _ => Node::object(if is_split { Kind::Split } else { Kind::Whole }, children),
+        }
+    }
+
+    /// Applies the changes of a list or map since it was `read` to its `stored` elements.
+    pub(super) fn keyed(
+        &mut self,
+        slot: Slot<'_>,
+        kind: Kind,
+        (source, read): (Option<&Source>, &Children),
+        stored: &Children,
+        elements: &Fields,
+    ) -> Node {
+        let nesting = if kind == Kind::List { Nesting::Element } else { Nesting::Field };
+        let (mut children, mut baseline) = (stored.clone(), read.clone());
+        children.retain(|key, _| elements.contains_key(key) || !read.contains_key(key));
+        baseline.retain(|key, _| elements.contains_key(key));
+        for (key, element) in elements {
+            let as_read = slot.child(key, read.get(key), nesting);
+            if as_read.stored.is_some() && self.is_unchanged(as_read, element) {
+                continue;
+            }
+            baseline.insert(key.clone(), Change { baselines: vec![], ..*self }.apply(as_read, element));
+            let as_stored = slot.child(key, stored.get(key).or(as_read.stored), nesting);
+            children.insert(key.clone(), self.apply(as_stored, element));
+        }
+        self.advance(source, Node::object(kind, baseline), 0);
+        Node::object(kind, children)
+    }
+
+    pub(crate) fn advance(&mut self, source: Option<&Source>, node: Node, written: i64) {
+        self.baselines.extend(source.map(|source| (source.clone(), Baseline { node, written })));
+    }
+}

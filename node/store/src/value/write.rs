@@ -1,0 +1,218 @@
+//! From the difference between two values to operations on registers.
+//!
+//! Beside the value under `/spec`, an entry has the kinds of its sets and lists under `/kinds`, and the chunks of
+//! values that are too large for one register under `/chunks`.
+
+use std::collections::BTreeMap;
+
+use driftless_core::document::view::FlattenError;
+use driftless_core::document::{DELETED_PATH, DOCUMENT_BYTES_MAX, DOCUMENT_VALUES_MAX, DocumentState};
+use driftless_core::event::{Operation, VALUE_BYTES_MAX};
+use driftless_core::json::pointer::below;
+use serde_json::json;
+
+use super::read::Shown;
+use super::{Children, Kind, Node, ONE, ROOT};
+use crate::merged::text;
+
+/// The value of the register of an object whose children have registers of their own.
+pub(crate) const MARKER: &str = "{}";
+/// Bytes of JSON text in one chunk. Escaping it as a string at most doubles them.
+const CHUNK_BYTES: usize = 15 << 10;
+
+/// Returns the operations that turn the shown value of an entry into `wanted`, or create the entry.
+///
+/// `confirmed` names paths that are written even if they are unchanged, which ends their conflicts. An entry may be
+/// above the limits of size after a merge, and may then still shrink.
+pub(crate) fn operations(
+    state: &DocumentState,
+    shown: &Shown,
+    wanted: &Node,
+    confirmed: &[String],
+) -> Result<Vec<Operation>, FlattenError> {
+    let empty = DocumentState::new();
+    let state = if state.is_live() { state } else { &empty };
+    let mut writer = Writer { state, confirmed, changes: BTreeMap::new() };
+    writer.diff(ROOT, shown.root.as_ref().filter(|_| state.is_live()), Some(wanted));
+    for contest in &shown.contests {
+        if confirmed.contains(&contest.path) || writer.is_touched(&contest.path) {
+            contest.hidden.iter().for_each(|path| writer.delete(path));
+        }
+    }
+    writer.check_size()?;
+    let operation = |(path, value): (String, Option<String>)| match value {
+        Some(value) => Operation::Put { path, value: value.into() },
+        None => Operation::Delete { path },
+    };
+    Ok(writer.changes.into_iter().map(operation).collect())
+}
+
+/// Returns the operations that delete an entry, or that confirm its deletion against concurrent writes.
+pub(crate) fn deletion(state: &DocumentState) -> Vec<Operation> {
+    let mark =
+        state.is_live().then(|| Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() });
+    let paths = state.registers().map(|(path, _)| path).filter(|path| *path != DELETED_PATH);
+    mark.into_iter().chain(paths.map(|path| Operation::Delete { path: path.to_owned() })).collect()
+}
+
+pub(super) fn kind_path(path: &str) -> String {
+    below("/kinds", &path[ROOT.len()..])
+}
+
+fn chunk_path(id: &str, index: u64) -> String {
+    format!("/chunks/{id}/{index}")
+}
+
+/// Returns the JSON text that a register's value stands for, if that refers to chunks and all are there.
+pub(crate) fn joined_chunks<'a>(json: &str, register: impl Fn(&str) -> Option<&'a str>) -> Option<String> {
+    let (id, count) = chunks_of(json)?;
+    (0..count).map(|index| serde_json::from_str::<String>(register(&chunk_path(&id, index))?).ok()).collect()
+}
+
+/// Returns the id and the number of the chunks that a register refers to, if it does.
+fn chunks_of(json: &str) -> Option<(String, u64)> {
+    serde_json::from_str(json.strip_prefix(r#"["$one","chunks","#)?.strip_suffix(']')?).ok()
+}
+
+struct Writer<'a> {
+    state: &'a DocumentState,
+    confirmed: &'a [String],
+    /// New values by path. `None` deletes a register.
+    changes: BTreeMap<String, Option<String>>,
+}
+
+/// Returns the children of a node if they have registers of their own.
+fn split(node: Option<&Node>) -> Option<(Kind, &Children)> {
+    match node {
+        Some(Node::Object(kind, children)) if *kind != Kind::Whole => Some((*kind, children)),
+        _ => None,
+    }
+}
+
+impl Writer<'_> {
+    /// Writes what differs at and below a path. Returns whether anything does.
+    fn diff(&mut self, path: &str, old: Option<&Node>, new: Option<&Node>) -> bool {
+        let is_confirmed = self.confirmed.iter().any(|confirmed| confirmed == path);
+        let has_confirmed = is_confirmed || self.confirmed.iter().any(|confirmed| is_below(confirmed, path));
+        if old == new && !has_confirmed {
+            return false;
+        }
+        let none = Children::new();
+        let (old_kind, old_children) =
+            split(old).map_or((None, &none), |(kind, children)| (Some(kind), children));
+        let (new_kind, new_children) =
+            split(new).map_or((None, &none), |(kind, children)| (Some(kind), children));
+        let mut has_removed = false;
+        for (key, child) in old_children.iter().filter(|(key, _)| !new_children.contains_key(*key)) {
+            has_removed |= self.diff(&below(path, key), Some(child), None);
+        }
+        for key in
+            self.confirmed.iter().filter_map(|it| it.rsplit_once('/')).filter(|(parent, _)| *parent == path)
+        {
+            self.delete(&format!("{path}/{}", key.1));
+        }
+        for (key, child) in new_children {
+            self.diff(&below(path, key), old_children.get(key), Some(child));
+        }
+        self.write_kind(path, old_kind, new_kind, new_children);
+        match (new, new_kind) {
+            (None, _) => self.delete(path),
+            (Some(node), None) => self.put_value(path, node),
+            (Some(_), Some(kind)) => {
+                let stored = self.state.values(path);
+                let is_other = stored.iter().any(|stamped| *stamped.value != *MARKER);
+                // A container that concurrent removals may empty needs a register of its own.
+                let may_vanish =
+                    stored.is_empty() && (has_removed || new_children.is_empty() || kind.tag().is_some());
+                // The marker is the evidence of an edit against a concurrent removal: see `super::read`.
+                let is_evidence = path != ROOT && kind.tag().is_none() && self.state.is_live();
+                if is_other
+                    || may_vanish
+                    || is_evidence
+                    || is_confirmed
+                    || !self.state.removals(path).is_empty()
+                {
+                    self.put(path, MARKER.to_owned());
+                }
+            }
+        }
+        true
+    }
+
+    /// Writes the registers that say what kind an object is.
+    fn write_kind(&mut self, path: &str, old: Option<Kind>, new: Option<Kind>, children: &Children) {
+        let (old_tag, new_tag) = (old.and_then(Kind::tag), new.and_then(Kind::tag));
+        match new_tag {
+            Some(tag) if old_tag != new_tag => self.put(&kind_path(path), format!("\"{tag}\"")),
+            None if old_tag.is_some() => self.delete(&kind_path(path)),
+            _ => {}
+        }
+        if new == Some(Kind::Text) {
+            let base = below(path, text::BASE);
+            if let Some(node) = children.get(text::BASE).filter(|_| self.state.values(&base).len() > 1) {
+                self.put_value(&base, node);
+            }
+            self.put(&below(path, text::EDITED), json!(text::generation(children)).to_string());
+        } else if old == Some(Kind::Text) {
+            self.delete(&below(path, text::EDITED));
+        }
+    }
+
+    fn put_value(&mut self, path: &str, node: &Node) {
+        let json = node.to_register().to_string();
+        if json.len() <= VALUE_BYTES_MAX {
+            return self.put(path, json);
+        }
+        let id = blake3::Hasher::new().update(path.as_bytes()).update(json.as_bytes()).finalize().to_hex();
+        let (id, mut rest, mut count) = (&id[..16], json.as_str(), 0);
+        while !rest.is_empty() {
+            let end = (0..=CHUNK_BYTES.min(rest.len())).rfind(|end| rest.is_char_boundary(*end)).unwrap_or(0);
+            self.put(&chunk_path(id, count), json!(rest[..end]).to_string());
+            (rest, count) = (&rest[end..], count + 1);
+        }
+        self.put(path, json!([ONE, "chunks", [id, count]]).to_string());
+    }
+
+    fn put(&mut self, path: &str, json: String) {
+        self.delete(path);
+        self.changes.insert(path.to_owned(), Some(json));
+    }
+
+    /// Deletes a register and the chunks of its values, unless this write puts them.
+    fn delete(&mut self, path: &str) {
+        let state = self.state;
+        for (id, count) in state.values(path).iter().filter_map(|stamped| chunks_of(&stamped.value)) {
+            let chunks = (0..count).map(|index| chunk_path(&id, index));
+            for chunk in chunks.take_while(|chunk| !state.values(chunk).is_empty()) {
+                self.changes.entry(chunk).or_default();
+            }
+        }
+        self.changes.entry(path.to_owned()).or_default();
+    }
+
+    fn is_touched(&self, path: &str) -> bool {
+        let mut later = self.changes.range(format!("{path}/")..);
+        self.changes.contains_key(path) || later.next().is_some_and(|(changed, _)| is_below(changed, path))
+    }
+
+    fn check_size(&self) -> Result<(), FlattenError> {
+        let size = |path: &str, value: Option<&str>| value.map_or(0, |value| path.len() + value.len());
+        let winners = self.state.registers().map(|(path, values)| size(path, Some(&values[0].value)));
+        let (old_count, old_bytes) = winners.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
+        let (mut count, mut bytes) = (old_count, old_bytes);
+        for (path, value) in &self.changes {
+            let old = self.state.values(path).first().map(|stamped| &*stamped.value);
+            count = count + usize::from(value.is_some()) - usize::from(old.is_some());
+            bytes = bytes + size(path, value.as_deref()) - size(path, old);
+        }
+        match () {
+            () if bytes > DOCUMENT_BYTES_MAX.max(old_bytes) => Err(FlattenError::TooLarge),
+            () if count > DOCUMENT_VALUES_MAX.max(old_count) => Err(FlattenError::TooManyValues),
+            () => Ok(()),
+        }
+    }
+}
+
+fn is_below(path: &str, ancestor: &str) -> bool {
+    path.strip_prefix(ancestor).is_some_and(|rest| rest.starts_with('/'))
+}
