@@ -57,6 +57,10 @@ pub(crate) type Children = BTreeMap<String, Node>;
 pub(crate) enum Kind {
     /// A struct or map in one register.
     Whole,
+    /// The same for an object that has replaced a value of another shape, as the variants of an untagged enum do.
+    ///
+    /// It is never split, because two variants would then mix.
+    Variant,
     /// A struct or map whose children have registers of their own.
     Split,
     Counter,
@@ -67,12 +71,17 @@ pub(crate) enum Kind {
 
 impl Kind {
     pub(crate) fn is_plain(self) -> bool {
-        matches!(self, Self::Whole | Self::Split)
+        matches!(self, Self::Whole | Self::Variant | Self::Split)
+    }
+
+    pub(crate) fn is_one_register(self) -> bool {
+        matches!(self, Self::Whole | Self::Variant)
     }
 
     /// Returns the stored name of a kind that its keys do not reveal.
     fn tag(self) -> Option<&'static str> {
         match self {
+            Self::Variant => Some("variant"),
             Self::Set => Some("set"),
             Self::List => Some("list"),
             Self::Whole | Self::Split | Self::Counter | Self::Text => None,
@@ -82,6 +91,7 @@ impl Kind {
     /// Recognises a merged type by its tag or its keys, and returns `plain` for any other object.
     fn of(tag: Option<&str>, children: &Children, plain: Self) -> Self {
         match tag {
+            Some("variant") if plain == Self::Whole => Self::Variant,
             Some("set") => Self::Set,
             Some("list") => Self::List,
             _ if text::is_text(children) => Self::Text,
@@ -145,7 +155,7 @@ impl Node {
                     |key: &String| serde_json::from_str(key).unwrap_or_else(|_| Value::from(&**key));
                 children.keys().map(element).collect()
             }
-            Self::Object(Kind::Whole | Kind::Split, children) => {
+            Self::Object(Kind::Whole | Kind::Variant | Kind::Split, children) => {
                 children.iter().map(|(key, child)| (key.clone(), child.plain())).collect()
             }
         }

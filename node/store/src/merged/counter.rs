@@ -221,7 +221,7 @@ impl<'de> Deserialize<'de> for Counter {
         if !context::is_active() {
             return deserializer.deserialize_any(Plain);
         }
-        let source = context::receive(deserializer)?;
+        let source = context::receive(deserializer, Kind::Counter)?;
         let keys = keys(&source.baseline().node).ok_or_else(|| de::Error::custom("expected a counter"))?;
         Ok(Self { base: sum(&keys), added: 0, source: Some(source) })
     }

@@ -135,7 +135,7 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for List<T> {
         if !context::is_active() {
             return Vec::deserialize(deserializer).map(Self::from_iter);
         }
-        let source = context::receive(deserializer)?;
+        let source = context::receive(deserializer, Kind::List)?;
         let stored = elements(&source.baseline().node).ok_or_else(|| D::Error::custom("expected a list"))?;
         let element = |(position, node): (String, Node)| {
             decode::element(&node, source.location.child(&position)).map(|element| (position, element))

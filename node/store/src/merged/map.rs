@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::value::context::{self, Source};
 use crate::value::encode::Merged;
-use crate::value::{Node, decode};
+use crate::value::{Kind, Node, decode};
 
 /// A map in which concurrent changes to different fields of one value both stay.
 ///
@@ -69,7 +69,7 @@ impl<'de, K: Ord + DeserializeOwned, V: DeserializeOwned> Deserialize<'de> for M
         if !context::is_active() {
             return BTreeMap::deserialize(deserializer).map(|entries| Self { entries, source: None });
         }
-        let source = context::receive(deserializer)?;
+        let source = context::receive(deserializer, Kind::Split)?;
         let stored = match source.baseline().node {
             Node::Object(kind, stored) if kind.is_plain() => stored,
             _ => return Err(D::Error::custom("expected a map")),

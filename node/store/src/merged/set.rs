@@ -96,7 +96,7 @@ impl<'de, T: Ord + DeserializeOwned> Deserialize<'de> for Set<T> {
         if !context::is_active() {
             return BTreeSet::deserialize(deserializer).map(|elements| Self { elements, source: None });
         }
-        let source = context::receive(deserializer)?;
+        let source = context::receive(deserializer, Kind::Set)?;
         let keys = elements(&source.baseline().node).ok_or_else(|| D::Error::custom("expected a set"))?;
         let parsed: Result<_, _> =
             context::suspended(|| keys.keys().map(|key| serde_json::from_str(key)).collect());

@@ -243,7 +243,7 @@ impl<'de> Deserialize<'de> for Text {
         if !context::is_active() {
             return String::deserialize(deserializer).map(Self::new);
         }
-        let source = context::receive(deserializer)?;
+        let source = context::receive(deserializer, Kind::Text)?;
         let keys = keys(&source.baseline().node).ok_or_else(|| D::Error::custom("expected a text"))?;
         Ok(Self { string: render(&keys), splices: vec![], source: Some(source) })
     }

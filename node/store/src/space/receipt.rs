@@ -37,6 +37,8 @@ impl Receipt {
 
 impl Store {
     /// Returns a receipt for all entries and logs that this store holds now.
+    ///
+    /// Only a peer that holds all of their spaces can acknowledge it.
     pub fn receipt(&self) -> Result<Receipt, Error> {
         let codec = self.codec().clone();
         self.read(move |home| {

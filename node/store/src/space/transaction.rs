@@ -249,7 +249,7 @@ fn added(
         Some(Node::Object(kind, children)) if kind.is_plain() => (*kind, Children::clone(children)),
         Some(_) => return None,
     };
-    let nesting = if kind == Kind::Whole { Nesting::Register } else { nesting };
+    let nesting = if kind.is_one_register() { Nesting::Register } else { nesting };
     children.insert(key.clone(), added(children.get(key), rest, (number, writer), nesting)?);
     Some(Node::object(kind, children))
 }

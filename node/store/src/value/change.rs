@@ -154,18 +154,10 @@ impl Change<'_> {
         };
         let (unknown, lost): (Vec<_>, Vec<_>) =
             stored.keys().filter(|key| !fields.contains_key(*key)).partition(|key| is_unknown(key));
-        // A struct that loses fields may be an untagged enum with another variant.
         let is_replaced = shape != Shape::Map && !lost.is_empty();
-        let may_split = slot.nesting == Nesting::Field || has_merged;
-        let is_split = match stored_kind {
-            _ if shape == Shape::Atomic || slot.nesting == Nesting::Register => false,
-            _ if is_replaced => has_merged,
-            Some(Kind::Whole) => has_merged || (may_split && shape != Shape::Map),
-            Some(_) => true,
-            None => may_split,
-        };
+        let kind = layout(slot, shape, is_replaced, has_merged);
         let nesting = match shape {
-            _ if !is_split => Nesting::Register,
+            _ if kind != Kind::Split => Nesting::Register,
             Shape::Map => Nesting::Element,
             Shape::Struct(_) | Shape::Atomic => Nesting::Field,
         };
@@ -185,7 +177,7 @@ impl Change<'_> {
         }
         match slot.stored {
             Some(node) if stored_kind.is_some() && children == *stored => node.clone(),
-            _ => Node::object(if is_split { Kind::Split } else { Kind::Whole }, children),
+            _ => Node::object(kind, children),
         }
     }
 
@@ -218,4 +210,21 @@ impl Change<'_> {
     pub(crate) fn advance(&mut self, source: Option<&Source>, node: Node, written: i64) {
         self.baselines.extend(source.map(|source| (source.clone(), Baseline { node, written })));
     }
+}
+
+/// Chooses the layout of an object. `is_replaced` says that it lacks fields that the stored one has.
+fn layout(slot: Slot<'_>, shape: Shape, is_replaced: bool, has_merged: bool) -> Kind {
+    let may_split = slot.nesting == Nesting::Field || has_merged;
+    let is_split = match slot.stored {
+        _ if shape == Shape::Atomic || slot.nesting == Nesting::Register => false,
+        // An untagged enum serializes like a struct, and shows itself only when its variant changes. A plain `put` of
+        // a struct with merged types is more likely that of a version without some field.
+        _ if is_replaced && (slot.before.is_some() || !has_merged) => return Kind::Variant,
+        Some(Node::Object(Kind::Variant, _) | Node::Sequence(_)) => return Kind::Variant,
+        Some(Node::Scalar(scalar)) if !scalar.is_null() && shape != Shape::Map => return Kind::Variant,
+        Some(Node::Object(Kind::Whole, _)) => has_merged || (may_split && shape != Shape::Map),
+        Some(Node::Object(Kind::Split, _)) => true,
+        _ => may_split,
+    };
+    if is_split { Kind::Split } else { Kind::Whole }
 }

@@ -12,8 +12,8 @@ use serde::de::{Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
-use super::Node;
 use super::encode::Merged;
+use super::{Kind, Node};
 use crate::merged::position;
 
 /// The name of the newtype struct by which a merged type identifies itself to the encoder and the decoder.
@@ -88,11 +88,11 @@ pub(crate) fn send<S: Serializer>(
 }
 
 /// Takes the stored form of a merged type from the store's decoder.
-pub(crate) fn receive<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Source, D::Error> {
-    deserializer.deserialize_newtype_struct(MERGED, Receiver)
+pub(crate) fn receive<'de, D: Deserializer<'de>>(deserializer: D, kind: Kind) -> Result<Source, D::Error> {
+    deserializer.deserialize_newtype_struct(MERGED, Receiver(kind))
 }
 
-struct Receiver;
+struct Receiver(Kind);
 
 impl<'de> Visitor<'de> for Receiver {
     type Value = Source;
@@ -111,7 +111,12 @@ impl<'de> Visitor<'de> for Receiver {
     fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Source, D::Error> {
         let plain = Value::deserialize(deserializer)?;
         let original = with(|context| {
-            let index = context.buffered.iter().position(|(buffered, _)| *buffered == plain)?;
+            let is_kind =
+                |source: &Source| matches!(source.baseline().node, Node::Object(kind, _) if kind == self.0);
+            let index = context
+                .buffered
+                .iter()
+                .position(|(buffered, source)| *buffered == plain && is_kind(source))?;
             // It stays available, because serde tries the variants of an untagged enum in turn.
             let found = context.buffered.remove(index);
             context.buffered.push(found.clone());

@@ -168,7 +168,9 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
                 let at = |(index, item)| (self.location.child(usize::to_le_bytes(index)), item);
                 self.visit_items(items.iter().enumerate().map(at), visitor)
             }
-            Node::Object(Kind::Whole | Kind::Split, children) => self.visit_object(children, visitor),
+            Node::Object(Kind::Whole | Kind::Variant | Kind::Split, children) => {
+                self.visit_object(children, visitor)
+            }
             Node::Object(Kind::List, children) => {
                 self.visit_items(children.iter().map(|(key, item)| (self.location.child(key), item)), visitor)
             }

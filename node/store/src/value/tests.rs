@@ -26,7 +26,10 @@ fn a_register_has_the_form_that_release_0_2_reads() {
 
     let payment = Payment::Split { card: 3, notes: vec!["$one".into(), "x".into()], tip: Some(None) };
     let register = encode(&payment).unwrap().to_node().to_register();
-    assert_eq!(register, json!(["$one", {"Split": {"card": 3, "notes": ["$$one", "x"], "tip": ["$one", null]}}]));
+    assert_eq!(
+        register,
+        json!(["$one", {"Split": {"card": 3, "notes": ["$$one", "x"], "tip": ["$one", null]}}])
+    );
     assert_eq!(read::<Payment>(&Node::from_register(register)).unwrap(), payment);
 }
 

@@ -84,7 +84,7 @@ struct Writer<'a> {
 /// Returns the children of a node if they have registers of their own.
 fn split(node: Option<&Node>) -> Option<(Kind, &Children)> {
     match node {
-        Some(Node::Object(kind, children)) if *kind != Kind::Whole => Some((*kind, children)),
+        Some(Node::Object(kind, children)) if !kind.is_one_register() => Some((*kind, children)),
         _ => None,
     }
 }
