@@ -6,6 +6,9 @@ mod copied_directory;
 #[path = "../examples/price_list.rs"]
 mod price_list;
 #[cfg(feature = "quic")]
+#[path = "../examples/shop/main.rs"]
+mod shop;
+#[cfg(feature = "quic")]
 #[path = "../examples/task_list.rs"]
 mod task_list;
 
@@ -44,4 +47,17 @@ fn two_machines_share_a_task_list() {
         desk.get::<Vec<serde_json::Value>>("tasks/today").unwrap_or_default().map_or(3, |tasks| tasks.len()),
         3
     );
+}
+
+/// The processes of the shop run this test too, each in its role.
+#[cfg(feature = "quic")]
+#[test]
+fn a_shop_balances_its_books_after_cuts_and_kills() {
+    if let Some(outcome) = shop::run_role() {
+        return outcome.unwrap();
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let faults =
+        shop::run(dir.path(), 600, &["--exact", "a_shop_balances_its_books_after_cuts_and_kills"]).unwrap();
+    assert!(faults.kills > 0 && faults.cuts > 0, "{faults:?}");
 }

@@ -15,7 +15,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use driftless_core::ids::Author;
-use driftless_sync::quic::{client_config, server_config};
+use driftless_sync::quic::{PING_EVERY, Side, client_config, endpoint_config, server_config, transport};
 use quinn::{Connection, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, TokioRuntime, VarInt};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 pub use self::link::{Link, LinkState};
 use self::pending::{Eviction, PendingConnections};
 use super::stream::Until;
+use crate::member::identity::random;
 use crate::{Error, Store};
 
 /// The application protocol of these connections.
@@ -38,12 +39,15 @@ const NAME: &str = "driftless-store";
 const CONNECTIONS_MAX: usize = 256;
 /// Time for a connection and its greeting.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Silence after which a connection ends. It spans three pings.
+const IDLE_TIMEOUT_MS: u32 = 15_000;
 
 impl Store {
     /// Serves other stores of the fleet at a UDP address, until the server is dropped. Port 0 takes a free one.
     pub fn serve(&self, address: impl ToSocketAddrs) -> Result<Server, Error> {
-        self.member()?;
-        let network = Arc::new(Network::start(address, true)?);
+        // With keys that outlive the process, a restarted server resets its old connections, and links reconnect at once.
+        let config = endpoint_config(&self.identity()?.key.0, random()?);
+        let network = Arc::new(Network::start(address, config, Some(accepting_config()?))?);
         let address = network.endpoint.local_addr().map_err(failed)?;
         let conversations = Conversations { store: self.clone(), threads: vec![] };
         let serving = Arc::new(Serving {
@@ -183,14 +187,17 @@ struct Network {
 }
 
 impl Network {
-    fn start(address: impl ToSocketAddrs, serves: bool) -> Result<Self, Error> {
+    fn start(
+        address: impl ToSocketAddrs,
+        config: EndpointConfig,
+        server: Option<quinn::ServerConfig>,
+    ) -> Result<Self, Error> {
         let socket = UdpSocket::bind(address).map_err(failed)?;
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(failed)?;
         let handle = runtime.handle().clone();
-        let server = serves.then(accepting_config).transpose()?;
         let made = {
             let _within = handle.enter();
-            Endpoint::new(EndpointConfig::default(), server, socket, Arc::new(TokioRuntime))
+            Endpoint::new(config, server, socket, Arc::new(TokioRuntime))
         };
         let mut endpoint = made.map_err(failed)?;
         endpoint.set_default_client_config(dialling_config()?);
@@ -296,7 +303,11 @@ fn dialling_config() -> Result<quinn::ClientConfig, Error> {
         .with_custom_certificate_verifier(Arc::new(AnyCertificate))
         .with_no_client_auth();
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
-    client_config(tls).map_err(failed)
+    let mut transport = transport(Side::Dialled, PING_EVERY);
+    transport.max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()));
+    let mut config = client_config(tls).map_err(failed)?;
+    config.transport_config(Arc::new(transport));
+    Ok(config)
 }
 
 fn provider() -> Arc<CryptoProvider> {

@@ -190,9 +190,13 @@ impl Writer<'_> {
         self.changes.entry(path.to_owned()).or_default();
     }
 
+    /// Returns whether this write changes something at or below a path, or removes or replaces an object around it.
     fn is_touched(&self, path: &str) -> bool {
         let mut later = self.changes.range(format!("{path}/")..);
-        self.changes.contains_key(path) || later.next().is_some_and(|(changed, _)| is_below(changed, path))
+        let mut ancestors = path.match_indices('/').filter_map(|(end, _)| self.changes.get(&path[..end]));
+        self.changes.contains_key(path)
+            || later.next().is_some_and(|(changed, _)| is_below(changed, path))
+            || ancestors.any(|value| value.as_deref() != Some(MARKER))
     }
 
     fn check_size(&self) -> Result<(), FlattenError> {

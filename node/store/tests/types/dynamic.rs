@@ -152,8 +152,10 @@ impl Type {
         let kind = *random.pick(&allowed).unwrap();
         let children = (0..2).filter(|_| !is_leaf(&kind)).map(|_| Self::random(random, depth - 1, kinds));
         let mut children: Vec<Self> = children.collect();
-        // serde's own buffer cannot tell `Some(None)` from `None`.
-        if kind == Kind::Option && matches!(children[0].0, Kind::Option | Kind::Whole) {
+        // serde's own buffer cannot tell `Some(None)` from `None`, and takes a missing field of a variant for `None`.
+        if matches!(kind, Kind::Option | Kind::Untagged)
+            && matches!(children[0].0, Kind::Option | Kind::Whole)
+        {
             children[0] = Self(Kind::Number, vec![]);
         }
         Self(kind, children)

@@ -29,7 +29,7 @@ impl Store {
         let any = if addresses.iter().all(SocketAddr::is_ipv4) { "0.0.0.0:0" } else { "[::]:0" };
         let shared = Arc::new(Shared {
             store: self.clone(),
-            network: Network::start(any, false)?,
+            network: Network::start(any, quinn::EndpointConfig::default(), None)?,
             is_over: AtomicBool::new(false),
             status: Mutex::new(Status { state: LinkState::Connecting, peer: None }),
         });
@@ -50,7 +50,7 @@ pub struct Link {
 pub enum LinkState {
     /// The first attempt to connect is in progress.
     Connecting,
-    /// Both stores have authenticated. A peer that goes silent is noticed when the connection times out.
+    /// Both stores have authenticated. A peer that goes silent is noticed after 15 seconds.
     Connected,
     /// The last connection ended or could not be made, for this reason. The link keeps trying.
     Disconnected(String),
