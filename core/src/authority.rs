@@ -265,7 +265,9 @@ impl Authority {
     /// [`Effect::Forked`] here, even one that a revocation lets stand. [`Authority::effect_of`] handles
     /// those.
     pub fn effect(&self, header: &Header) -> Effect {
-        if self.is_beyond_fork(&header.document.scope(), &header.chain, header.author_seq) {
+        let is_beyond_fork =
+            || self.is_beyond_fork(&header.document.scope(), &header.chain, header.author_seq);
+        if !self.forks.is_empty() && is_beyond_fork() {
             Effect::Forked
         } else {
             self.effect_before_fork(header)

@@ -25,6 +25,8 @@ pub enum Capability {
     Blobs = 5,
     /// Gives concurrent transactions of embedded stores one order in all entries. Since 0.3.0.
     Transactions = 6,
+    /// Accepts snapshots and gaps in scopes of entries, and drops what a trim covers. Since 0.3.0.
+    Retention = 7,
 }
 
 impl Capability {
@@ -35,6 +37,7 @@ impl Capability {
         Self::CompleteStates,
         Self::ContentQuotas,
         Self::Entries,
+        Self::Retention,
         Self::Rollouts,
         Self::Transactions,
     ];
@@ -49,6 +52,7 @@ impl Capability {
             Self::Entries => "entries",
             Self::Blobs => "blobs",
             Self::Transactions => "transactions",
+            Self::Retention => "retention",
         }
     }
 
@@ -131,6 +135,7 @@ mod tests {
             "entries",
             "blobs",
             "transactions",
+            "retention",
         ];
         for (bit, name) in names.into_iter().enumerate() {
             assert_eq!(Capability::from_name(name).into_iter().collect::<Capabilities>().bits(), 1 << bit);

@@ -97,6 +97,8 @@ pub enum Past {
     Whole,
     /// An author retired boots. Their events are gone, even without a covering checkpoint.
     Closed,
+    /// A trim dropped events of an entry. The newest snapshot with effect stands for them.
+    Trimmed,
 }
 
 /// Decides among concurrent values: the greatest stamp wins. It contains no wall-clock time.
@@ -216,8 +218,9 @@ pub struct DocumentState {
     registers: BTreeMap<Arc<str>, Vec<Stamped>>,
     /// Removals that lost to an unseen value of their register, greatest stamp first. No list is empty.
     removals: BTreeMap<Arc<str>, Vec<Stamp>>,
-    /// Origins of the events behind values, removals, `first` and `last`.
-    origins: BTreeMap<EventId, Referred>,
+    /// Origins of the events behind values, removals, `first` and `last`. Most documents have few, and a node of
+    /// unboxed ones would take 2 KB.
+    origins: BTreeMap<EventId, Box<Referred>>,
 }
 
 /// An origin, and the number of values and removals that refer to it.
@@ -230,9 +233,9 @@ struct Referred {
 }
 
 impl Referred {
-    fn of(event: &Event) -> Self {
+    fn of(event: &Event) -> Box<Self> {
         let mark = event.header().transaction().filter(|mark| mark.rank > 0);
-        Self { origin: Origin::of(event), values: 0, mark }
+        Box::new(Self { origin: Origin::of(event), values: 0, mark })
     }
 }
 
@@ -417,7 +420,10 @@ impl DocumentState {
         past: Past,
         events: impl IntoIterator<Item = (&'a Event, Effect)>,
     ) -> Result<Self, RebuildError> {
-        replay::rebuild(events, past)
+        match past {
+            Past::Whole | Past::Closed => replay::rebuild(events, past),
+            Past::Trimmed => Self::rebuild_trimmed(events).map(|(state, _)| state),
+        }
     }
 
     /// Returns the earliest start among an author's boots from before a time that wrote uncovered events
@@ -434,28 +440,43 @@ impl DocumentState {
         let first = self.first?;
         let values = self.registers.values().flatten().map(|stamped| stamped.stamp.id);
         let kept: BTreeSet<EventId> = values.chain([first.id]).collect();
-        let referred =
-            |(id, referred): (&EventId, &Referred)| kept.contains(id).then(|| (*id, referred.origin.clone()));
+        let origins = self.origins.iter().filter(|(id, _)| kept.contains(id));
         Some(Checkpoint {
             incarnation: self.incarnation,
             covered: self.seen.clone(),
             first,
             spec_changes: self.spec_changes,
             registers: self.registers.clone(),
-            origins: self.origins.iter().filter_map(referred).collect(),
+            origins: origins.map(|(id, referred)| (*id, referred.origin.clone())).collect(),
         })
     }
 
     /// Adds an event to heads, clocks and chains.
     fn enter(&mut self, event: &Event, role: &Role) {
-        let header = event.header();
         self.heads = vec![event.id()];
+        self.count(event, role);
+    }
+
+    /// Adds an event to clocks and chains.
+    fn count(&mut self, event: &Event, role: &Role) {
+        let header = event.header();
         self.lamport = self.lamport.max(header.lamport);
         self.seen.raise(header.chain, header.author_seq);
         self.kept.add(event);
         if let Role::Unknown { version } = role {
             self.needs_version = self.needs_version.max(Some(*version));
         }
+    }
+
+    /// Returns the events that need an origin, each with its number of values and removals.
+    fn references(&self) -> BTreeMap<EventId, u32> {
+        let ends = self.first.into_iter().chain(self.last);
+        let mut values: BTreeMap<EventId, u32> = ends.map(|stamp| (stamp.id, 0)).collect();
+        let set = self.registers.values().flatten().map(|stamped| stamped.stamp);
+        for stamp in set.chain(self.removals.values().flatten().copied()) {
+            *values.entry(stamp.id).or_default() += 1;
+        }
+        values
     }
 
     /// Executes an event that has seen all registers. Returns whether it changed them.

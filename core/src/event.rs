@@ -59,6 +59,12 @@ pub const EXTENSION_CONTINUATION: u32 = 3;
 pub const EXTENSION_BATCH: u32 = 4;
 /// Extension that holds the [`transaction::TransactionMark`] of an entry's event.
 pub const EXTENSION_TRANSACTION: u32 = 5;
+/// Extension that makes an event a snapshot of an entry: see [`Event::is_snapshot`].
+pub const EXTENSION_SNAPSHOT: u32 = 6;
+/// Extension of an event that creates an entry again. It is empty.
+///
+/// Once a trim has dropped the deletion, nothing else tells such an event from an edit of the dropped entry.
+pub const EXTENSION_CREATION: u32 = 7;
 
 /// Random bytes that all writes of one command share. They let an operator take the command back as a whole.
 pub type Batch = [u8; 8];
@@ -272,7 +278,7 @@ impl Event {
 /// Returns an event's id and its encoded size. The id is BLAKE3 over the header and the BLAKE3 of the
 /// operations.
 fn event_id(header: &Header, operations: &[u8]) -> (EventId, usize) {
-    let mut writer = Writer::default();
+    let mut writer = Writer { bytes: Vec::with_capacity(384) };
     encode_header(&mut writer, header);
     let bytes = writer.bytes.len() + operations.len();
     writer.fixed(blake3::hash(operations).as_bytes());
@@ -348,7 +354,7 @@ const CODE_PUT: u8 = 1;
 const CODE_DELETE: u8 = 2;
 
 fn encode_operations(operations: &[Operation]) -> Vec<u8> {
-    let mut writer = Writer::default();
+    let mut writer = Writer { bytes: Vec::with_capacity(operations_bytes(operations)) };
     writer.varint(operations.len() as u64);
     for operation in operations {
         let (code, argument): (u8, &[u8]) = match operation {
@@ -406,7 +412,7 @@ fn decode_operations(bytes: &[u8]) -> Result<Vec<Operation>, DecodeError> {
 pub fn is_pointer(path: &str) -> bool {
     path.len() <= PATH_BYTES_MAX
         && (path.is_empty() || path.starts_with('/'))
-        && path.matches('/').count() <= DEPTH_MAX
+        && path.bytes().filter(|byte| *byte == b'/').count() <= DEPTH_MAX
         && pointer::is_escaped(path)
 }
 
@@ -414,6 +420,15 @@ pub fn is_pointer(path: &str) -> bool {
 ///
 /// A register holds no non-empty map, and no value nested deeper than [`DEPTH_MAX`].
 pub(crate) fn is_register_value(text: &str) -> bool {
+    // Most values are short integers, booleans or strings without escapes, which need no parser.
+    let is_plain = |text: &str| text.bytes().all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
+    let is_integer = (1..19).contains(&text.len())
+        && !text.starts_with('0')
+        && text.bytes().all(|byte| byte.is_ascii_digit());
+    let string = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
+    if is_integer || matches!(text, "true" | "false") || string.is_some_and(is_plain) {
+        return true;
+    }
     nesting(text) <= DEPTH_MAX
         && serde_json::from_str::<Value>(text)
             .is_ok_and(|value| value.as_object().is_none_or(serde_json::Map::is_empty))

@@ -14,7 +14,7 @@ use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
 
 use crate::ids::{Author, Boot, FleetId};
-use crate::name::{Document, Kind};
+use crate::name::{Document, Kind, Scope};
 use crate::replica::{ChangeRequest, Config, Merged, Replica, Write, Written};
 use crate::store::{MemoryStore, Store};
 
@@ -93,6 +93,17 @@ pub fn put(replica: &mut Replica, kind: Kind, namespace: &str, name: &str, mut r
     }
     let write = Write::new(document, ChangeRequest::Put(resource), "tester", 1_700_000_000_000);
     replica.write(write).expect("the test may write this")
+}
+
+/// Trims the whole history of a scope of entries, after giving the replica the authority's key.
+pub fn trim(replica: &mut Replica, scope: &Scope) {
+    replica.add_author(key(AUTHORITY), boot(u64::from(u32::MAX)));
+    let mut trim = replica.begin_trim(scope, replica.position()).expect("the replica has the key");
+    while !replica.trim_step(&mut trim, "tester", 1_700_000_000_000).expect("the scope is whole") {}
+    replica.commit().expect("memory does not fail");
+    while replica.execute_outdated().expect("memory does not fail") {
+        replica.commit().expect("memory does not fail");
+    }
 }
 
 /// Most rounds of [`carry`]. A new round is necessary while the receiver lacks dependencies.

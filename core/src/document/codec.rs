@@ -137,7 +137,7 @@ struct Tables<'s> {
     chains: BTreeMap<ChainId, u64>,
     notes: BTreeMap<&'s str, u64>,
     events: BTreeMap<EventId, u64>,
-    origins: &'s BTreeMap<EventId, Referred>,
+    origins: &'s BTreeMap<EventId, Box<Referred>>,
 }
 
 impl<'s> Tables<'s> {
@@ -159,7 +159,8 @@ impl<'s> Tables<'s> {
         writer.varint(self.notes.len() as u64);
         self.notes.keys().for_each(|note| writer.text(note));
         writer.varint(self.origins.len() as u64);
-        for (id, Referred { origin, .. }) in self.origins {
+        for (id, referred) in self.origins {
+            let origin = &referred.origin;
             writer.fixed(&id.0);
             writer.varint(self.chains[&origin.chain]);
             writer.varint(origin.author_seq);
@@ -241,7 +242,7 @@ fn read_event(
     reader: &mut Reader<'_>,
     chains: &[ChainId],
     notes: &[Arc<str>],
-) -> Result<(EventId, Referred), DecodeError> {
+) -> Result<(EventId, Box<Referred>), DecodeError> {
     let id = EventId(reader.fixed("event id")?);
     let origin = Origin {
         chain: *indexed(reader, chains, "chain")?,
@@ -251,22 +252,26 @@ fn read_event(
         reason: indexed(reader, notes, "note")?.clone(),
         lamport: reader.varint("lamport")?,
     };
-    Ok((id, Referred { origin, values: 0, mark: None }))
+    Ok((id, Box::new(Referred { origin, values: 0, mark: None })))
 }
 
-fn read_head(reader: &mut Reader<'_>, events: &[(EventId, Referred)]) -> Result<EventId, DecodeError> {
+fn read_head(reader: &mut Reader<'_>, events: &[(EventId, Box<Referred>)]) -> Result<EventId, DecodeError> {
     match reader.varint("head")? {
         0 => Ok(EventId(reader.fixed("head")?)),
         place => event_at(reader, events, place - 1).map(|at| events[at].0),
     }
 }
 
-fn event_at(reader: &Reader<'_>, events: &[(EventId, Referred)], place: u64) -> Result<usize, DecodeError> {
+fn event_at(
+    reader: &Reader<'_>,
+    events: &[(EventId, Box<Referred>)],
+    place: u64,
+) -> Result<usize, DecodeError> {
     let at = usize::try_from(place).ok().filter(|at| *at < events.len());
     at.ok_or_else(|| reader.fault("event that is not listed"))
 }
 
-fn stamp_of((id, referred): &(EventId, Referred)) -> Stamp {
+fn stamp_of((id, referred): &(EventId, Box<Referred>)) -> Stamp {
     Stamp { lamport: referred.origin.lamport, id: *id }
 }
 

@@ -6,6 +6,8 @@
 //!
 //! The caller must hold all dependencies of the event, and the entry's scope must have no forks.
 
+mod snapshot;
+mod trimmed;
 mod window;
 
 use std::cmp::Reverse;
@@ -14,7 +16,11 @@ use super::role::{Role, writes_spec};
 use super::{DocumentState, Effect, NeedsHistory, Referred, Stamp, Stamped};
 use crate::event::{Event, Operation};
 
+pub(crate) use snapshot::SNAPSHOT_BYTES_MAX;
 pub(crate) use window::{MergeBase, Window};
+
+/// The stamp and origin of a removal.
+type Removal = (Stamp, Box<Referred>);
 
 impl DocumentState {
     /// Returns whether both states show the same values and conflicts.
@@ -82,7 +88,7 @@ impl DocumentState {
         event: &Event,
         role: &Role,
         has_seen: &dyn Fn(&Stamp) -> bool,
-        hidden: &dyn Fn(&str) -> Vec<(Stamp, Referred)>,
+        hidden: &dyn Fn(&str) -> Vec<Removal>,
     ) {
         let stamp = Stamp::of(event);
         let mut heads = std::mem::take(&mut self.heads);
@@ -109,7 +115,7 @@ impl DocumentState {
         operation: &Operation,
         stamp: Stamp,
         has_seen: &dyn Fn(&Stamp) -> bool,
-        hidden: &dyn Fn(&str) -> Vec<(Stamp, Referred)>,
+        hidden: &dyn Fn(&str) -> Vec<Removal>,
     ) {
         let path = operation.path();
         let old_values = self.registers.remove(path).unwrap_or_default();

@@ -156,22 +156,17 @@ impl<'h, 'a> Projection<'h, 'a> {
         state
     }
 
-    fn origins(&self, state: &DocumentState) -> BTreeMap<EventId, Referred> {
-        let ends = state.first.into_iter().chain(state.last);
-        let mut values: BTreeMap<EventId, u32> = ends.map(|stamp| (stamp.id, 0)).collect();
-        let set = state.registers.values().flatten().map(|stamped| stamped.stamp);
-        for stamp in set.chain(state.removals.values().flatten().copied()) {
-            *values.entry(stamp.id).or_default() += 1;
-        }
+    fn origins(&self, state: &DocumentState) -> BTreeMap<EventId, Box<Referred>> {
+        let values = state.references();
         let mut origins = BTreeMap::new();
-        let mut keep = |id: &EventId, referred: &dyn Fn() -> Referred| {
+        let mut keep = |id: &EventId, referred: &dyn Fn() -> Box<Referred>| {
             if let Some(values) = values.get(id) {
-                origins.insert(*id, Referred { values: *values, ..referred() });
+                origins.insert(*id, Box::new(Referred { values: *values, ..*referred() }));
             }
         };
         for checkpoint in self.checkpoints() {
             for (id, origin) in &checkpoint.origins {
-                keep(id, &|| Referred { origin: origin.clone(), values: 0, mark: None });
+                keep(id, &|| Box::new(Referred { origin: origin.clone(), values: 0, mark: None }));
             }
         }
         self.shown().for_each(|step| keep(&step.stamp.id, &|| Referred::of(step.event)));

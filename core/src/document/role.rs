@@ -13,6 +13,8 @@ pub(super) enum Role {
     Checkpoint(Box<Checkpoint>),
     /// The event changes nothing, but replicas may have pruned the events that it covers.
     Covering(Box<Checkpoint>),
+    /// The event is a snapshot of an entry. It changes nothing while the events before it are present.
+    Snapshot,
     /// The event changes nothing until an upgrade of this software.
     Unknown { version: u32 },
     /// The event changes nothing.
@@ -39,6 +41,7 @@ impl Role {
         match checkpoint() {
             Some(checkpoint) => Self::Checkpoint(Box::new(checkpoint)),
             None if event.is_append() => Self::Void,
+            None if event.is_snapshot() => Self::Snapshot,
             None => Self::Operations,
         }
     }
@@ -50,7 +53,9 @@ impl Role {
     pub(super) fn operations<'e>(&self, event: &'e Event) -> &'e [Operation] {
         match self {
             Self::Operations => event.operations(),
-            Self::Checkpoint(_) | Self::Covering(_) | Self::Unknown { .. } | Self::Void => &[],
+            Self::Checkpoint(_) | Self::Covering(_) | Self::Snapshot | Self::Unknown { .. } | Self::Void => {
+                &[]
+            }
         }
     }
 }

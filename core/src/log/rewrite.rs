@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::{Entry, Log, SETTLE_BYTES_MAX, damaged, decode_run, write_runs};
+use super::{Entry, Log, REWRITE_RUNS, SETTLE_BYTES_MAX, damaged, decode_run, write_runs};
 use crate::event::codec::{Reader, Writer};
 use crate::name::Scope;
 use crate::store::{BATCH_KEYS_MAX, Batch, Order, Store, StoreError, keys, scan_around};
@@ -26,6 +26,29 @@ pub(crate) struct Stretch {
     pub(crate) next: u64,
     /// Whether the read reached the end of the scope's log.
     pub(crate) end: bool,
+}
+
+/// Consecutive readable runs of a scope, few enough to be replaced in one batch.
+#[derive(Debug, Default)]
+pub(crate) struct Segments {
+    keys: Vec<Vec<u8>>,
+    /// The entries, in log order.
+    pub(crate) entries: Vec<Entry>,
+    /// The position to continue from, or `None` after the last run.
+    pub(crate) next: Option<u64>,
+}
+
+impl Segments {
+    /// Adds to a batch the replacement of these runs by entries at some of their positions.
+    pub(crate) fn replace(
+        &self,
+        scope: &Scope,
+        entries: &[Entry],
+        batch: &mut Batch,
+    ) -> Result<(), StoreError> {
+        self.keys.iter().for_each(|key| batch.delete(key.clone()));
+        write_runs(scope, vec![], entries.iter(), batch).map_err(damaged)
+    }
 }
 
 /// Encoded records that replace one entry or follow the last one, each with its number of positions.
@@ -46,6 +69,22 @@ impl Log {
     /// Returns whether a read has skipped an unreadable run of a scope since the suspects were last taken.
     pub(crate) fn is_suspect(&self, scope: &Scope) -> bool {
         self.suspects.borrow().contains(scope)
+    }
+
+    /// Reads the next runs that end after a position. An unreadable run ends the part, and is skipped.
+    pub(crate) fn segments(&self, scope: &Scope, after: u64) -> Result<Segments, StoreError> {
+        let (mut read, mut bytes) = (Segments::default(), 0);
+        let range = (keys::run(scope, after.saturating_add(1)), keys::runs_in(scope).1);
+        let flow = self.scan_runs(scope, range, Order::Ascending, &mut |key, found| {
+            read.next = Some(keys::position(key));
+            let Some((value, entries)) = found else { return ControlFlow::Break(()) };
+            bytes += value.len();
+            read.keys.push(key.to_vec());
+            read.entries.extend(entries);
+            let is_full = read.keys.len() == REWRITE_RUNS || bytes > SETTLE_BYTES_MAX / 2;
+            if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(Segments { next: read.next.filter(|_| flow.is_break()), ..read })
     }
 
     /// Returns the first scope after `last` that has runs, or `None`.

@@ -159,7 +159,7 @@ impl Documents {
 
     /// The replica has yet to execute so many documents with what it knows of those who wrote them.
     pub(super) fn outdated(&self) -> usize {
-        self.projection.walks.outdated(&self.held.catalog)
+        self.projection.walks.outdated(&self.held.catalog) + usize::from(self.is_trimming())
     }
 
     /// The replica has not executed a document yet with what it knows of those who wrote it.

@@ -14,6 +14,7 @@ pub(super) mod record_check;
 pub(super) mod settling;
 pub(super) mod signer;
 pub(super) mod states;
+pub(super) mod trims;
 
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ use crate::replica::held::entries::EntryTable;
 use crate::replica::held::missing::Missing;
 use crate::replica::held::provisional::Provisional;
 use crate::replica::held::signer::{OWN, Signer};
+use crate::replica::held::trims::Trims;
 use crate::store::{Batch, Store, StoreError, keys};
 
 /// The replica holds these events, and reads all else off them.
@@ -41,6 +43,7 @@ pub(super) struct Held<S: ?Sized = dyn Store> {
     pub(super) catalog: Catalog,
     /// The entries of embedded stores, which the catalog does not list.
     pub(super) entries: EntryTable,
+    pub(super) trims: Trims,
     /// The replica misses these events.
     pub(super) missing: Missing,
     /// Events that are not yet known to belong to a complete state.
@@ -67,7 +70,8 @@ impl Held {
         self.open_entries()?;
         self.catalog
             .index_labels()
-            .map_err(|error| StoreError::Damaged { key: None, reason: error.to_string() })
+            .map_err(|error| StoreError::Damaged { key: None, reason: error.to_string() })?;
+        self.open_trims()
     }
 
     /// The replica adds the events of a write to the open group. It first closes a group that has no room for all of
@@ -146,7 +150,10 @@ impl Held {
 
     /// The replica keeps what a peer sent, if it stands where the replica misses something.
     pub(super) fn keep_missing(&mut self, record: &Record, bytes: &[u8]) {
-        self.missing.keep(self.fleet, &self.catalog, record, bytes);
+        if self.missing.has_faults(record.scope()) || !record.scope().is_entries() {
+            let trimmed_to = self.trims.horizon(record.scope()).seq(&record.chain());
+            self.missing.keep(self.fleet, &self.catalog, record, bytes, trimmed_to);
+        }
     }
 
     /// Decodes a record of the log, which was checked when it was taken.

@@ -403,6 +403,7 @@ impl Admission {
         merged: &mut Merged,
         known: &mut Known,
     ) -> Result<Option<Head>, StoreError> {
+        known.has_wants = !merged.wanted.is_empty();
         let last = self.check_each(documents, group, held, merged, known)?;
         known.conclude(last.is_some());
         Ok(last)

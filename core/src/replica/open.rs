@@ -11,6 +11,7 @@ use crate::replica::held::entries::EntryTable;
 use crate::replica::held::missing::Missing;
 use crate::replica::held::provisional::Provisional;
 use crate::replica::held::signer::Signer;
+use crate::replica::held::trims::Trims;
 use crate::replica::held::{Held, evict};
 use crate::replica::integrity::Integrity;
 use crate::replica::merge::{Admission, quarantine};
@@ -38,6 +39,7 @@ impl<S: Store> Replica<S> {
             authority: Authority::new(config.fleet),
             catalog: Catalog::new(scopes),
             entries: EntryTable::default(),
+            trims: Trims::default(),
             missing: Missing::default(),
             provisional: Provisional::default(),
             signer: Signer::new(config.key.clone(), config.boot),

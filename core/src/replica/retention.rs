@@ -1,6 +1,7 @@
-//! Drops whole scopes.
+//! Drops whole scopes, and trims the history of entries.
 
 pub(super) mod decommission;
+pub(super) mod trim;
 
 use crate::name::Scope;
 use crate::replica::Replica;

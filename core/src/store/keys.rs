@@ -86,6 +86,8 @@ pub(crate) enum EntryIndex {
     Terms = 0xf1,
     /// `NUMBER`: a chain to which the records of entries refer by this number.
     Chains = 0xf2,
+    /// The progress of the scope's trim, under a single key.
+    Trim = 0xf3,
 }
 
 impl EntryIndex {

@@ -206,6 +206,7 @@ impl Engine {
         }
         self.uplink.tell(&mut self.sessions, &self.node, out);
         self.advance_watermarks(replica, out);
+        self.end_without_retention(replica, out);
         // An acknowledgement leaves only when this call returns. So bulk work goes on at the next tick.
         let limits = self.node.limits();
         let is_urgent = owed_answers || self.wants_commit();

@@ -1,5 +1,6 @@
 //! Why a session ended.
 
+use driftless_core::capability::Capability;
 use driftless_core::event::codec::DecodeError;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
@@ -118,6 +119,11 @@ pub enum Reason {
         "the site was decommissioned: its nodes take no part any more, and join anew if it is opened again"
     )]
     Decommissioned,
+    /// The peer's release cannot take events that it lacks.
+    #[error(
+        "{scope} needs the capability \"{capability}\", which the older of the two nodes lacks; upgrade it"
+    )]
+    Capability { capability: Capability, scope: Scope },
     /// An operator cut this link.
     #[error("cut by operator")]
     Cut,
@@ -180,6 +186,7 @@ impl Reason {
             Self::Allowance { .. } => 14,
             Self::Decommissioned => 15,
             Self::Unvouched => 16,
+            Self::Capability { .. } => 17,
         }
     }
 }

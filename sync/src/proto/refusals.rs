@@ -209,7 +209,7 @@ impl Subject {
                 | Violation::Digests { .. }
                 | Violation::Limit { .. } => RefusedFor::Protocol,
             },
-            Reason::Versions { .. } => RefusedFor::Versions,
+            Reason::Versions { .. } | Reason::Capability { .. } => RefusedFor::Versions,
             Reason::Fleet => RefusedFor::Fleet,
             Reason::Interest { .. } => RefusedFor::Interest,
             Reason::Revoked | Reason::Unvouched | Reason::Decommissioned => RefusedFor::Revoked,

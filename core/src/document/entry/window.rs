@@ -30,7 +30,7 @@ pub(crate) struct Window {
     base: Vec<EventId>,
     steps: BTreeMap<EventId, usize>,
     clocks: Clocks,
-    removals: BTreeMap<String, Vec<(usize, Stamp, Referred)>>,
+    removals: BTreeMap<String, Vec<(usize, Stamp, Box<Referred>)>>,
     incarnation: u32,
     steps_max: usize,
 }
@@ -79,6 +79,11 @@ impl MergeBase {
             self.above.push((Arc::clone(event), effect));
             self.paint(&event.header().dependencies, paint);
         }
+    }
+
+    /// Iterates over the events above the base that were found.
+    pub(crate) fn above(&self) -> impl Iterator<Item = &Event> {
+        self.above.iter().map(|(event, _)| &**event)
     }
 
     /// Returns the window, or `None` if events are missing or it has too many concurrent branches.
@@ -158,7 +163,7 @@ impl Window {
     }
 
     /// Returns the removals of a register that are concurrent with the last step, which wrote it.
-    pub(super) fn removals(&self, path: &str, last: usize) -> Vec<(Stamp, Referred)> {
+    pub(super) fn removals(&self, path: &str, last: usize) -> Vec<(Stamp, Box<Referred>)> {
         let removals = self.removals.get(path).into_iter().flatten().filter(|(step, ..)| *step != last);
         removals.map(|(_, stamp, referred)| (*stamp, referred.clone())).collect()
     }

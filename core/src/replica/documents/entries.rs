@@ -1,11 +1,13 @@
 //! Applies events to the entries of embedded stores, at a cost that depends only on what is concurrent with them.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use crate::document::DocumentState;
 use crate::document::entry::{MergeBase, Window};
-use crate::document::{DocumentState, Effect};
 use crate::event::Event;
+use crate::ids::EventId;
 use crate::name::{Document, Scope};
 use crate::replica::documents::reexecution::Walks;
 use crate::replica::documents::{Documents, REBUILT_TOGETHER};
@@ -23,23 +25,29 @@ impl Documents {
         let header = event.header();
         let document = &header.document;
         self.projection.note_author(&self.held.authority, &header.chain.author);
-        match self.held.entry_record(document) {
-            Ok(Some(record)) if position <= record.positions.last() => return Ok(()),
-            Ok(_) => {}
+        let scope = document.scope();
+        if self.held.trims.drops(&scope, event) {
+            return Ok(());
+        }
+        let is_waiting = self.projection.is_rebuilt(document) || self.is_outdated(document);
+        let was_live = match self.held.change_entry(document, position) {
+            Ok(record) if position <= record.positions.last() => return Ok(()),
+            Ok(record) => record.state.is_live(),
             Err(StoreError::Damaged { .. }) => {
                 self.projection.rebuild(document.clone(), position);
                 return Ok(());
             }
             Err(error) => return Err(error),
-        }
-        let is_waiting = self.projection.is_rebuilt(document) || self.is_outdated(document);
-        let was_live = self.held.change_entry(document, position)?.state.is_live();
-        let is_applied = !is_waiting && self.apply_to_entry(event, position)?;
+        };
+        let is_applied = !is_waiting && self.apply_to_entry(&scope, event, position)?;
         let record = self.held.change_entry(document, position)?;
-        record.is_log = event.is_append() && (record.is_log || record.positions.last() == 0);
+        record.is_log = event.is_append() && (record.is_log || record.positions.is_empty());
         record.positions.push(position);
         if !is_applied {
             self.projection.rebuild(document.clone(), position);
+            return Ok(());
+        }
+        if event.is_snapshot() {
             return Ok(());
         }
         record.version = record.version.max(position);
@@ -53,24 +61,41 @@ impl Documents {
     }
 
     /// Applies an event that is not indexed yet. Returns false, with the state unchanged, if it needs a rebuild.
-    fn apply_to_entry(&mut self, event: &Event, position: u64) -> Result<bool, StoreError> {
-        let document = &event.header().document;
+    fn apply_to_entry(&mut self, scope: &Scope, event: &Event, position: u64) -> Result<bool, StoreError> {
+        let header = event.header();
+        let document = &header.document;
         let effect = self.held.authority.effect_of(event);
-        let window = self.held.entries.windows.take(document, self.held.authority.version());
-        let state = &mut self.held.change_entry(document, position)?.state;
-        if window.is_none() && Arc::make_mut(state).apply(event, effect).is_ok() {
-            return Ok(true);
-        }
+        let is_trimmed = self.held.trims.is_trimmed(scope);
         // An event can build on forked events, which the state leaves out.
-        if state.needs_rebuild_for(event, effect) || self.held.authority.has_forks(&document.scope()) {
+        let has_forks = self.held.authority.has_forks(scope);
+        if self.held.trims.is_active_snapshot(scope, event) {
             return Ok(false);
         }
-        if window.is_none() && self.may_skip_search(event)? && self.apply_unaided(event, effect, position)? {
+        let window = self.held.entries.windows.take(document, self.held.authority.version());
+        let record = self.held.change_entry(document, position)?;
+        let is_log = record.is_log && event.is_append();
+        let is_regular = is_log || !record.is_irregular;
+        // Nothing below checks that the dependencies of an append are present.
+        record.is_irregular |= is_trimmed && is_log;
+        let state = Arc::make_mut(&mut record.state);
+        let may_apply = window.is_none() && (is_regular || header.incarnation == state.incarnation());
+        if may_apply && state.apply(event, effect).is_ok() {
             return Ok(true);
+        }
+        // Without heads the entry has lost its record, or the events on which this one depends.
+        if has_forks || !is_regular || state.heads().is_empty() || state.needs_rebuild_for(event, effect) {
+            return Ok(false);
+        }
+        // After a trim, only the search shows whether the event is concurrent with a snapshot.
+        if window.is_none() && (is_log || !is_trimmed) && state.apply_concurrent(event, effect).is_ok() {
+            return Ok(true);
+        }
+        if is_trimmed && !self.held.has_entry_events(document, &header.dependencies)? {
+            return Ok(false);
         }
         let window = match window {
             Some(window) if window.admits(event) => Some(window),
-            previous => self.find_window(event, previous.as_ref())?,
+            previous => self.find_window(scope, event, previous.as_ref())?,
         };
         let Some(mut window) = window else { return Ok(false) };
         let state = Arc::make_mut(&mut self.held.change_entry(document, position)?.state);
@@ -81,21 +106,13 @@ impl Documents {
         Ok(is_applied)
     }
 
-    /// Returns whether an event may be applied without reading earlier ones.
-    ///
-    /// An entry without any has lost its record if the event has dependencies.
-    fn may_skip_search(&self, event: &Event) -> Result<bool, StoreError> {
-        let record = self.held.entry_record(&event.header().document)?;
-        Ok(record.is_some_and(|record| !record.state.heads().is_empty()))
-    }
-
-    fn apply_unaided(&mut self, event: &Event, effect: Effect, position: u64) -> Result<bool, StoreError> {
-        let state = &mut self.held.change_entry(&event.header().document, position)?.state;
-        Ok(Arc::make_mut(state).apply_concurrent(event, effect).is_ok())
-    }
-
     /// Walks an entry's events backwards until it has all that are concurrent with a new one.
-    fn find_window(&self, event: &Event, previous: Option<&Window>) -> Result<Option<Window>, StoreError> {
+    fn find_window(
+        &self,
+        scope: &Scope,
+        event: &Event,
+        previous: Option<&Window>,
+    ) -> Result<Option<Window>, StoreError> {
         let document = &event.header().document;
         let record = self.held.entry_record(document)?;
         let Some(record) = record.filter(|record| !record.state.heads().is_empty()) else { return Ok(None) };
@@ -104,7 +121,8 @@ impl Documents {
             search.visit(earlier, self.held.authority.effect_of(earlier));
             if search.is_done() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        Ok(search.finish())
+        let is_before_snapshot = search.above().any(|event| self.held.trims.is_active_snapshot(scope, event));
+        Ok(if is_before_snapshot { None } else { search.finish() })
     }
 
     /// Rebuilds an entry from its history, because of what happened at `position`.
@@ -123,8 +141,18 @@ impl Documents {
             }
             return Ok(());
         };
-        record.version = record.version.max(position);
-        self.feed.stage(change_of(document, before.is_some_and(|before| before.state.is_live()), &record));
+        let before = before.unwrap_or_default();
+        // A snapshot changes nothing that was shown before, and so keeps the version.
+        let mut new = history.iter().filter(|row| row.position > before.version).peekable();
+        if new.peek().is_some()
+            && new.all(|row| row.event.is_snapshot())
+            && before.state.shows_same(&record.state)
+        {
+            record.version = before.version;
+        } else {
+            record.version = record.version.max(position);
+            self.feed.stage(change_of(document, before.state.is_live(), &record));
+        }
         self.held.replace_entry(document, record)
     }
 
@@ -174,6 +202,33 @@ impl Documents {
         Ok(stale.len() as u64)
     }
 
+    /// Returns whether a trim has work to do, other than its walk through the entries.
+    pub(super) fn is_trimming(&self) -> bool {
+        self.held.trim_to_activate().or(self.held.trim_to_continue()).is_some()
+    }
+
+    /// Activates a trim or drops the next part of its events. Does nothing while something is staged.
+    pub(super) fn trim(&mut self) -> Result<(), StoreError> {
+        if self.held.has_staged() {
+            return Ok(());
+        }
+        let Some(scope) = self.held.trim_to_activate().cloned() else {
+            return self
+                .held
+                .trim_to_continue()
+                .cloned()
+                .map_or(Ok(()), |scope| self.held.continue_trim(&scope));
+        };
+        self.settle()?;
+        let position = self.held.position_without_event()?;
+        self.projection.outdate_scope(&scope, position);
+        // The walk is stored first, because nothing repeats it once the trim is active.
+        self.store_walks(Walks::store_new)?;
+        // The next commit then makes the position and the activation durable.
+        self.feed.stage_scope(&scope);
+        self.held.activate_trim(&scope)
+    }
+
     /// Rebuilds every entry from its events, a bounded number at a time.
     pub(super) fn rebuild_all_entries(&mut self) -> Result<(), StoreError> {
         let mut position = None;
@@ -210,7 +265,7 @@ impl Documents {
         let both =
             self.held.durable_entry(document).and_then(|record| Ok((record, self.held.load_anew(document)?)));
         match both {
-            Ok((record, state)) => Ok(record.is_some_and(|record| record.state == state)),
+            Ok((record, state)) => Ok(record.unwrap_or_default().state == state),
             Err(StoreError::Damaged { .. }) => Ok(false),
             Err(error) => Err(error),
         }
@@ -256,9 +311,18 @@ impl Documents {
             tracing::error!(%document, "the last events of an entry may be lost; it stays as it was");
             return None;
         }
-        match DocumentState::rebuild(history.iter().map(|row| (&*row.event, row.effect))) {
-            Ok(state) => {
-                Some(EntryRecord::of(history, Arc::new(state), before.map_or(0, |before| before.version)))
+        let events = history.iter().map(|row| (&*row.event, row.effect));
+        let rebuilt = if self.held.trims.is_trimmed(&document.scope()) {
+            DocumentState::rebuild_trimmed(events)
+                .map(|(state, is_regular)| (state, is_regular && is_causal(history)))
+        } else {
+            DocumentState::rebuild(events).map(|state| (state, true))
+        };
+        match rebuilt {
+            Ok((state, is_regular)) => {
+                let record =
+                    EntryRecord::of(history, Arc::new(state), before.map_or(0, |before| before.version));
+                Some(EntryRecord { is_irregular: !is_regular, ..record })
             }
             Err(error) => {
                 tracing::error!(%document, %error, "an entry cannot be rebuilt; it stays as it was");
@@ -276,4 +340,13 @@ fn change_of(document: &Document, was_live: bool, record: &EntryRecord) -> Chang
         deleted: !is_live,
         created: is_live && !was_live,
     }
+}
+
+/// Returns whether no event stands before one of its dependencies.
+fn is_causal(history: &[HistoryEntry]) -> bool {
+    let mut needed: BTreeSet<&EventId> = BTreeSet::new();
+    history.iter().all(|row| {
+        needed.extend(&row.event.header().dependencies);
+        !needed.contains(&row.event.id())
+    })
 }

@@ -140,6 +140,7 @@ impl Documents {
 
     /// The replica shows a document as an event at `position` changed it.
     fn project(&mut self, event: &Event, state: Arc<DocumentState>, position: u64) {
+        self.held.trims.learn(&event.header().document, &state);
         let change = self.held.catalog.project(&event.header().document, state, position);
         if event.continues_write() {
             self.feed.stage_more(change);
@@ -155,6 +156,7 @@ impl Documents {
         state: Arc<DocumentState>,
         position: u64,
     ) {
+        self.held.trims.learn(document, &state);
         self.feed.stage(self.held.catalog.project_rebuilt(document, state, position));
     }
 }

@@ -332,7 +332,7 @@ impl Walks {
 impl Documents {
     /// The replica has yet to execute some documents with what it knows of those who wrote them.
     pub(in crate::replica) fn has_outdated(&self) -> bool {
-        !self.projection.walks.is_empty()
+        !self.projection.walks.is_empty() || self.is_trimming()
     }
 
     /// The replica executes the next outdated documents.
@@ -340,7 +340,8 @@ impl Documents {
         // The replica first writes what the last step changed. So memory holds no more than one step's
         // documents.
         self.settle_part(Size::default())?;
-        self.walk(DOCUMENTS_PER_STEP)
+        // The walk of a trim is cheaper once the events are gone.
+        if self.is_trimming() { self.trim() } else { self.walk(DOCUMENTS_PER_STEP) }
     }
 
     /// Looks at the chains that were marked, and has documents executed again where other events stand now.

@@ -60,7 +60,8 @@ impl Documents {
                     .look_at_forks(&self.held, true, |of, chain| of == scope && *chain == group.chain());
             }
             Record::Fork(fork) => self.learn_fork(scope, fork.chain(), fork.place(), entry.last)?,
-            Record::Gap(_) | Record::Closing(_) => {}
+            Record::Gap(_) => self.held.trims.note_gap(scope, entry.last),
+            Record::Closing(_) => {}
         }
         self.feed.stage_scope(scope);
         Ok(())
@@ -91,6 +92,7 @@ impl Documents {
     /// The scope's own record is written last, so an interrupted rebuild starts over.
     pub(in crate::replica) fn relearn_entries(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let settled = self.held.catalog.scope(scope).map_or(0, |state| state.settled);
+        self.held.trims.restart(scope, settled);
         self.replay_settled(scope, settled)?;
         self.flush_entries(scope)?;
         self.held.write_scope(scope, settled)

@@ -11,6 +11,7 @@ mod windows;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use crate::log::delete_range;
@@ -27,7 +28,7 @@ pub(in crate::replica) use record::EntryRecord;
 pub(in crate::replica) use scan::NameRange;
 
 /// Most unchanged records in memory. The cache is emptied at this limit and at the next.
-const CACHED_RECORDS_MAX: usize = 512;
+const CACHED_RECORDS_MAX: usize = 256;
 /// Most bytes of these records in their stored form.
 const CACHED_BYTES_MAX: usize = 1 << 20;
 /// Bytes at which a batch of records is applied.
@@ -98,7 +99,7 @@ impl EntryTable {
 
     fn in_memory(&self, document: &Document) -> Option<Option<Arc<EntryRecord>>> {
         match self.dirty.get(document) {
-            Some(dirty) => Some(Some(Arc::clone(&dirty.record))),
+            Some(dirty) => Some(dirty.record()),
             None => self.clean.borrow().records.get(document).cloned(),
         }
     }
@@ -164,7 +165,7 @@ impl Held {
             return Err(damage);
         }
         let state = self.executed_anew(document, &history)?;
-        Ok(Some(Arc::new(EntryRecord::of(&history, state, 0))))
+        Ok((!history.is_empty()).then(|| Arc::new(EntryRecord::of(&history, state, 0))))
     }
 
     /// Returns whether events of a scope's log are known to be unreadable or lost.
@@ -178,17 +179,23 @@ impl Held {
         document: &Document,
         position: u64,
     ) -> Result<&mut EntryRecord, StoreError> {
-        if !self.entries.dirty.contains_key(document) {
-            let record = match self.entries.clean.get_mut().records.remove(document) {
-                Some(record) => record,
-                None => self.stored_entry(document)?.0,
-            };
-            let record = record.unwrap_or_default();
-            let dirty =
-                DirtyEntry { stored_terms: record.terms(), record, since: position, is_reindexed: false };
-            self.entries.dirty.insert(document.clone(), dirty);
-        }
-        let dirty = self.entries.dirty.get_mut(document).expect("the entry was just made dirty");
+        let EntryTable { dirty, clean, chains, .. } = &mut self.entries;
+        let dirty = match dirty.entry(document.clone()) {
+            Entry::Occupied(dirty) => dirty.into_mut(),
+            Entry::Vacant(free) => {
+                let record = match clean.get_mut().records.remove(document) {
+                    Some(record) => record,
+                    None => read_record(self.log.store(), chains, document)?.0,
+                };
+                let record = record.unwrap_or_default();
+                free.insert(DirtyEntry {
+                    stored_terms: record.terms(),
+                    record,
+                    since: position,
+                    is_reindexed: false,
+                })
+            }
+        };
         Ok(Arc::make_mut(&mut dirty.record))
     }
 
@@ -222,26 +229,29 @@ impl Held {
         &mut self,
         until: impl Fn(&Scope) -> u64,
     ) -> Result<usize, StoreError> {
-        let mut last: Option<(Document, Scope, u64)> = None;
-        let mut due = vec![];
-        for (document, dirty) in &self.entries.dirty {
-            let is_other = |(other, ..): &(Document, Scope, u64)| {
-                other.namespace() != document.namespace() || other.owner() != document.owner()
-            };
-            if last.as_ref().is_none_or(is_other) {
-                last = Some((document.clone(), document.scope(), until(&document.scope())));
-            }
-            let scope = last.as_ref().filter(|(.., until)| dirty.since <= *until);
-            due.extend(scope.map(|(_, scope, _)| (document.clone(), scope.clone())));
+        let mut scopes: Vec<Scope> = vec![];
+        let mut first = self.entries.dirty.keys().next();
+        while let Some(document) = first {
+            let scope = document.scope();
+            first =
+                scan::bounds_of(&scope).and_then(|(_, end)| Some(self.entries.dirty.range(end..).next()?.0));
+            scopes.push(scope);
         }
-        let mut batches = Batches { store: self.log.store_mut(), batch: Batch::default() };
-        for (document, scope) in &due {
-            let dirty = self.entries.dirty.remove(document).expect("the entry was just found");
-            let chains = self.entries.chains.entry(scope.clone()).or_default();
-            dirty.write(document, scope, chains, &mut batches)?;
+        let (mut batches, mut written) =
+            (Batches { store: self.log.store_mut(), batch: Batch::default() }, 0);
+        for scope in &scopes {
+            let Some((start, end)) = scan::bounds_of(scope) else { continue };
+            let (until, chains) = (until(scope), self.entries.chains.entry(scope.clone()).or_default());
+            let due = self.entries.dirty.range(start..end).filter(|(_, dirty)| dirty.since <= until);
+            for document in due.map(|(document, _)| document.clone()).collect::<Vec<_>>() {
+                let dirty = self.entries.dirty.remove(&document).expect("the entry was just found");
+                dirty.write(&document, scope, chains, &mut batches)?;
+                written += 1;
+            }
         }
         batches.apply()?;
-        Ok(due.len())
+        self.write_trims()?;
+        Ok(written)
     }
 
     /// Deletes the records and indexes of a scope's entries, after marking the scope for a rebuild from its log.
@@ -255,15 +265,28 @@ impl Held {
 
     /// Reads an entry's record from the store, with its size.
     fn stored_entry(&self, document: &Document) -> Result<(Option<Arc<EntryRecord>>, usize), StoreError> {
-        let scope = document.scope();
-        match self.log.store().get(&keys::document_in(&scope, Kind::Entry, document.name()))? {
-            Some(bytes) => Ok((Some(self.entries.decode(&scope, &bytes)?), bytes.len())),
-            None => Ok((None, 0)),
-        }
+        read_record(self.log.store(), &self.entries.chains, document)
+    }
+}
+
+fn read_record(
+    store: &dyn Store,
+    chains: &BTreeMap<Scope, ChainNumbers>,
+    document: &Document,
+) -> Result<(Option<Arc<EntryRecord>>, usize), StoreError> {
+    let scope = document.scope();
+    match store.get(&keys::document_in(&scope, Kind::Entry, document.name()))? {
+        Some(bytes) => Ok((Some(Arc::new(EntryRecord::decode(&bytes, chains.get(&scope))?)), bytes.len())),
+        None => Ok((None, 0)),
     }
 }
 
 impl DirtyEntry {
+    /// Returns the record, unless the entry has no events any more.
+    fn record(&self) -> Option<Arc<EntryRecord>> {
+        (!self.record.positions.is_empty()).then(|| Arc::clone(&self.record))
+    }
+
     /// Writes the record after everything that it needs, and before the removal of its old terms.
     ///
     /// They usually share a batch. If a crash separates them, an index only has keys that readers ignore.
@@ -293,7 +316,10 @@ impl DirtyEntry {
             batches.change(key, Some(value))?;
         }
         let bytes = if bytes.len() > VALUE_BYTES_MAX { OVERSIZED_RECORD.to_vec() } else { bytes };
-        batches.change(keys::document_in(scope, Kind::Entry, name), Some(bytes))?;
+        batches.change(
+            keys::document_in(scope, Kind::Entry, name),
+            (!record.positions.is_empty()).then_some(bytes),
+        )?;
         let mut old = self.stored_terms.iter().filter(|term| terms.binary_search(term).is_err());
         old.try_for_each(|term| batches.change(term.key(scope, name), None))
     }

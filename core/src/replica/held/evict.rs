@@ -20,6 +20,7 @@ impl Held {
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let Some(statements) = self.catalog.forget(scope) else { return Ok(()) };
         self.entries.forget(scope);
+        self.trims.forget(scope);
         self.missing.forget(scope);
         self.provisional.forget(scope);
         self.authority.forget_forks(scope);

@@ -112,6 +112,9 @@ impl Held {
         outcome?;
         let open = self.signer.open_events(scope).filter(|(event, _)| is_wanted(event));
         open.for_each(|(event, position)| keep(row(event, position)));
+        if scope.is_entries() {
+            histories.values_mut().for_each(|history| self.trims.filter(scope, history));
+        }
         Ok(histories)
     }
 

@@ -349,6 +349,7 @@ impl Missing {
         catalog: &Catalog,
         record: &Record,
         bytes: &[u8],
+        trimmed_to: u64,
     ) {
         let Some(faults) = self.faults.get_mut(record.scope()) else { return };
         let Some(state) = catalog.scope(record.scope()) else { return };
@@ -365,7 +366,7 @@ impl Missing {
             tracing::error!(scope = %record.scope(), "the node cannot put back so much of a scope; start it with an empty store");
             return;
         }
-        let mut covered_to = covered_to(&state.covered, &record.chain());
+        let mut covered_to = covered_to(&state.covered, &record.chain()).max(trimmed_to);
         if covered_to < record.last().seq {
             // The replica may miss a checkpoint too, and may have read its scope from the log without it.
             let got = faults.iter().flat_map(Fault::events).filter_map(|event| Checkpoint::in_event(event));
@@ -409,7 +410,7 @@ mod tests {
         let held = edge.held();
         let mut missing = Missing::default();
         missing.note_faults(&held.catalog, &scope, vec![fault(entry.chain), fault(closed)]);
-        missing.keep(held.fleet, &held.catalog, &held.decode(&entry.bytes).unwrap(), &entry.bytes);
+        missing.keep(held.fleet, &held.catalog, &held.decode(&entry.bytes).unwrap(), &entry.bytes, 0);
         assert!(!missing.has_mendable(), "one chain is missing still");
         let places = missing.places_missing();
         missing.drop_faults(&scope, |chain| *chain == closed);

@@ -157,7 +157,10 @@ impl Signer {
     }
 }
 
-/// The operations of these events have so many bytes.
+/// The operations or snapshots of these events have so many bytes.
 fn bytes_of(events: &[Arc<Event>]) -> usize {
-    events.iter().map(|event| event.operations_bytes()).sum()
+    events
+        .iter()
+        .map(|event| if event.is_snapshot() { event.bytes() } else { event.operations_bytes() })
+        .sum()
 }

@@ -141,7 +141,7 @@ impl Held {
         history: &[HistoryEntry],
     ) -> Result<Arc<DocumentState>, StoreError> {
         let events = history.iter().map(|entry| (&*entry.event, entry.effect));
-        match DocumentState::rebuild_from(self.catalog.past(document), events) {
+        match DocumentState::rebuild_from(self.past(document), events) {
             Ok(state) => Ok(Arc::new(state)),
             Err(error) => {
                 let reason =

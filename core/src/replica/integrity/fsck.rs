@@ -358,7 +358,9 @@ impl Followed {
         self.seen.extend(group.items().iter().map(crate::event::record::group::Item::id));
         // Checkpoints drop what they cover, so only operators' documents keep all of their past.
         let mut kept = group.events().filter(|event| !event.header().document.is_site_written());
-        if kept.any(|event| event.header().dependencies.iter().any(|id| !self.seen.contains(id))) {
+        if !held.trims.is_trimmed(scope)
+            && kept.any(|event| event.header().dependencies.iter().any(|id| !self.seen.contains(id)))
+        {
             flaw = flaw.or(Some(LogFlaw::Dependency));
         }
         flaw

@@ -46,6 +46,8 @@ pub struct Scrub {
     pub(in crate::replica) vector: Vector,
     pub(in crate::replica) until: u64,
     covered: BTreeMap<(Kind, String), Chains>,
+    /// The last events that a trim drops.
+    horizon: Vector,
     /// The replica had written the scope's log again so often when the scrub began.
     rewrites: u64,
     pub(in crate::replica) after: u64,
@@ -244,6 +246,7 @@ impl Scrub {
             vector: state.durable.clone(),
             until: held.log.position(),
             covered: state.covered.clone(),
+            horizon: held.trims.horizon(scope),
             rewrites: state.rewrites,
             after: 0,
             walks: BTreeMap::new(),
@@ -387,7 +390,8 @@ impl Scrub {
                 if key.0 != Kind::Entry {
                     self.met.entry(key.clone()).or_default().raise(chain, seq);
                 }
-                if !self.covered.get(&key).is_some_and(|covered| covered.reaches(&chain, seq)) {
+                let is_covered = self.covered.get(&key).is_some_and(|covered| covered.reaches(&chain, seq));
+                if !is_covered && !self.horizon.covers(&chain, seq) {
                     self.held.add(&event.id());
                 }
             }
@@ -418,7 +422,7 @@ impl Scrub {
             if walk.seq < last_place {
                 walk.miss(chain, last_place, id, false);
             }
-            let covered_to = covered_to(&self.covered, &chain);
+            let covered_to = covered_to(&self.covered, &chain).max(self.horizon.seq(&chain));
             for absent in walk.absent.into_values() {
                 let fault = absent.fault.up_to(head);
                 faults.extend(if absent.is_told {

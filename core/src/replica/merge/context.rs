@@ -30,6 +30,8 @@ pub(in crate::replica) struct Known {
     recent: BTreeMap<Document, BTreeMap<EventId, u64>>,
     /// What was noted of the group that is being checked: its events, and the facts before each.
     noted: Vec<(Document, EventId, Option<Facts>)>,
+    /// Whether the call has left out a record because something before it is missing.
+    pub(super) has_wants: bool,
 }
 
 #[derive(Clone)]
@@ -43,14 +45,15 @@ impl Known {
     /// Nothing yet; `events` are those that will be asked about.
     pub(in crate::replica) fn of<'e>(events: impl Iterator<Item = &'e Arc<Event>>) -> Self {
         let mut to_come: BTreeMap<Scope, BTreeSet<Document>> = BTreeMap::new();
-        for event in events {
+        // Entries have an index in place of shared scans.
+        for event in events.filter(|event| event.header().document.kind() != Kind::Entry) {
             let document = &event.header().document;
             to_come.entry(document.scope()).or_default().insert(document.clone());
         }
         let facts = BTreeMap::new();
         let lamports = BTreeMap::new();
         let recent = BTreeMap::new();
-        Self { to_come, facts, lamports, recent, noted: vec![] }
+        Self { to_come, facts, lamports, recent, noted: vec![], has_wants: false }
     }
 
     /// The replica dropped a scope. The call forgets its documents.
@@ -131,7 +134,7 @@ impl Known {
         Ok(events.iter().map(|id| lamport(id).map(Some)).collect())
     }
 
-    /// Looks up Lamport times in an entry's events, newest first. Returns `None` unless it finds all.
+    /// Looks up Lamport times in an entry's events, newest first. Returns `None` if a scan may find more.
     fn indexed(
         &mut self,
         document: &Document,
@@ -140,13 +143,14 @@ impl Known {
     ) -> Result<Option<Vec<Option<u64>>>, StoreError> {
         let recent = self.recent.entry(document.clone()).or_default();
         let mut wanted: BTreeSet<&EventId> = events.iter().filter(|id| !recent.contains_key(id)).collect();
-        held.visit_entry_back(document, &mut |event, _| {
+        let is_indexed = held.visit_entry_back(document, &mut |event, _| {
             if wanted.remove(&event.id()) || recent.len() < PASSED_EVENTS_MAX {
                 recent.insert(event.id(), event.header().lamport);
             }
             if wanted.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        Ok(wanted.is_empty().then(|| events.iter().map(|id| recent.get(id).copied()).collect()))
+        let is_final = wanted.is_empty() || (is_indexed && held.past(document) == Past::Trimmed);
+        Ok(is_final.then(|| events.iter().map(|id| recent.get(id).copied()).collect()))
     }
 
     fn scan(&mut self, document: &Document, held: &Held) -> Result<(), StoreError> {
@@ -261,6 +265,10 @@ impl Known {
         let is_next = header.lamport == lamport + 1;
         Ok(match absent {
             None if is_next => Check::Ok,
+            // A trim may have dropped it. That is less likely than a loss if the sender has to repeat something.
+            Some(want) if held.past(document) == Past::Trimmed && header.lamport > lamport => {
+                if self.has_wants { Check::Want(want) } else { Check::Ok }
+            }
             // It may be covered, unless the event is later than that could explain.
             Some(_) if checkpointed && header.lamport > lamport && header.lamport <= next_lamport => {
                 Check::Ok

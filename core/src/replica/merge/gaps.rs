@@ -23,6 +23,10 @@ impl Admission {
     ) -> Result<(), MergeError> {
         let scope = gap.scope.clone();
         let author = gap.chain.author;
+        if scope.is_entries() {
+            self.merge_trimmed_gap(documents, &gap, merged);
+            return Ok(());
+        }
         if !matches!(scope.kind(), ScopeKind::Site { .. }) {
             return Err(ProtocolViolation::Gap(scope).into());
         }
@@ -32,6 +36,22 @@ impl Admission {
             merged.wanted.push(Want::Enrolment { scope, author })
         }
         Ok(())
+    }
+
+    /// Skips a chain of entries to the horizon of its trim, because a peer has dropped events of it.
+    ///
+    /// The signed statement names the last event, so nothing that the gap itself says has to be trusted.
+    fn merge_trimmed_gap(&mut self, documents: &mut Documents, gap: &Gap, merged: &mut Merged) {
+        let (scope, chain) = (gap.scope.clone(), gap.chain);
+        let held = &documents.held;
+        let Some(last) = held.trims.horizon(&scope).head(&chain).filter(|last| gap.last.seq <= last.seq)
+        else {
+            // The authority's statement is in the fleet's scope, as an enrolment would be.
+            return merged.wanted.push(Want::Enrolment { scope, author: held.fleet.into() });
+        };
+        let head = held.catalog.head(&scope, &chain);
+        let (first_seq, previous) = (head.map_or(0, |head| head.seq) + 1, head.map(|head| head.id));
+        self.take_gap(documents, &Gap { chain, scope, first_seq, previous, last });
     }
 
     /// The replica takes a gap that an earlier checkpoint proves. Another gap waits for the record that proves it.
@@ -44,7 +64,8 @@ impl Admission {
     /// The replica takes a gap into its log, in place of the events that it stands for.
     pub(in crate::replica) fn take_gap(&mut self, documents: &mut Documents, gap: &Gap) {
         let places = gap.last.seq - gap.first_seq + 1;
-        documents.stage(&gap.scope, places, Record::Gap(gap.clone()).encode().into());
+        let entry = documents.stage(&gap.scope, places, Record::Gap(gap.clone()).encode().into());
+        documents.held.trims.note_gap(&gap.scope, entry.last);
         documents.held.catalog.advance(&gap.scope, gap.chain, gap.last);
         self.aside.waiting.meet_place(&gap.scope, gap.chain, gap.last.seq);
     }

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::document::checkpoint::Checkpoint;
-use crate::document::{DELETED_PATH, DocumentState, Effect, RebuildError};
+use crate::document::{self, DELETED_PATH, DocumentState, Effect, RebuildError};
 use crate::ids::EventId;
 use crate::name::{Document, Kind};
 use crate::replica::Replica;
@@ -31,7 +31,7 @@ pub struct Past {
 /// Why a document cannot be shown as it was. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum PastError {
-    /// A checkpoint took the place of what was before.
+    /// A checkpoint, or the snapshot of a trim, took the place of what was before.
     #[error("its history is kept from {since_ms} ms on; a checkpoint stands for what was before")]
     Forgotten {
         /// The time of the oldest state that can still be shown, in milliseconds since 1970.
@@ -62,7 +62,7 @@ impl Past {
     pub fn view(&self, document: &Document) -> Option<View> {
         self.state.is_live().then(|| View {
             document: document.clone(),
-            resource: crate::document::view::resource(document, &self.state).into(),
+            resource: document::view::resource(document, &self.state).into(),
             version: self.version,
         })
     }
@@ -95,7 +95,31 @@ pub fn before(history: &[HistoryEntry], event: &EventId) -> Result<Option<Past>,
     let time_ms = by_id.get(event).map_or(0, |entry| entry.event.header().time_ms);
     let included = |entry: &HistoryEntry| seen.contains(&entry.event.id());
     check_kept(history, &times, &included, time_ms)?;
+    // Without a snapshot, a missing cause belongs to an entry that a trim dropped as a whole.
+    let has_snapshot = history.iter().any(|entry| entry.effect.is_effective() && entry.event.is_snapshot());
+    if past_of(history) == document::Past::Trimmed
+        && !has_snapshot
+        && seen.iter().any(|id| !by_id.contains_key(id))
+    {
+        return Err(PastError::Forgotten { since_ms: time_ms });
+    }
     executed(history, &included)
+}
+
+/// Returns the state that some events of a history make, or `None` if `included` selects none.
+///
+/// The selection must contain the dependencies of its events, as far as the history has them. A prefix of the history
+/// does. Fails with [`PastError::Forgotten`] if it leaves out the snapshot of a trim. Values name their own events.
+pub fn state_from(
+    history: &[HistoryEntry],
+    included: &dyn Fn(&HistoryEntry) -> bool,
+) -> Result<Option<Past>, PastError> {
+    check_snapshot(history, included)?;
+    let events = history.iter().filter(|entry| included(entry));
+    let Some(version) = events.clone().map(|entry| entry.position).max() else { return Ok(None) };
+    let state =
+        DocumentState::rebuild_from(past_of(history), events.map(|entry| (&*entry.event, entry.effect)))?;
+    Ok(Some(Past { state, version }))
 }
 
 /// A document as if one of its events had had no effect. Of one that deleted the document: as if its incarnation had
@@ -121,7 +145,10 @@ pub fn without(history: &[HistoryEntry], event: &EventId) -> Result<DocumentStat
     }
     let effect =
         |entry: &HistoryEntry| if without.contains(&entry.event.id()) { Effect::Void } else { entry.effect };
-    let state = DocumentState::rebuild(history.iter().map(|entry| (&*entry.event, effect(entry))))?;
+    let state = DocumentState::rebuild_from(
+        past_of(history),
+        history.iter().map(|entry| (&*entry.event, effect(entry))),
+    )?;
     Ok(state.renamed(&names))
 }
 
@@ -189,10 +216,28 @@ fn executed(
     history: &[HistoryEntry],
     included: &dyn Fn(&HistoryEntry) -> bool,
 ) -> Result<Option<Past>, PastError> {
-    let events = history.iter().filter(|entry| included(entry));
-    let Some(version) = events.clone().map(|entry| entry.position).max() else { return Ok(None) };
-    let state = DocumentState::rebuild(events.map(|entry| (&*entry.event, entry.effect)))?;
-    Ok(Some(Past { state: state.renamed(&names(history)), version }))
+    let past = state_from(history, included)?;
+    Ok(past.map(|past| Past { state: past.state.renamed(&names(history)), ..past }))
+}
+
+/// Makes sure that a trim took nothing away that the wanted state is made of.
+fn check_snapshot(
+    history: &[HistoryEntry],
+    included: &dyn Fn(&HistoryEntry) -> bool,
+) -> Result<(), PastError> {
+    let snapshots = history.iter().filter(|entry| entry.effect.is_effective() && entry.event.is_snapshot());
+    match snapshots.max_by_key(|entry| (entry.event.snapshot_epoch(), entry.event.header().lamport)) {
+        Some(newest) if !included(newest) => {
+            Err(PastError::Forgotten { since_ms: times(history)[&newest.event.id()] })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the rules for a history. Those for a trimmed entry give the same state if nothing was trimmed.
+fn past_of(history: &[HistoryEntry]) -> document::Past {
+    let is_entry = history.first().is_some_and(|entry| entry.event.header().document.kind() == Kind::Entry);
+    if is_entry { document::Past::Trimmed } else { document::Past::Whole }
 }
 
 #[cfg(test)]

@@ -136,6 +136,6 @@ impl Replica {
         } else {
             Arc::clone(&record.state)
         };
-        Ok(Some(StoredEntry { version: record.version, state }))
+        Ok((!state.heads().is_empty()).then_some(StoredEntry { version: record.version, state }))
     }
 }

@@ -2,6 +2,7 @@
 
 mod properties;
 mod records;
+mod trims;
 
 use std::ops::Bound;
 

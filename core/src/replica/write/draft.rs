@@ -10,8 +10,8 @@ use crate::document::DocumentState;
 use crate::event::codec::varint_bytes;
 use crate::event::record::GROUP_BYTES_MAX;
 use crate::event::{
-    ChainId, DEPENDENCIES_MAX, EVENT_BYTES_MAX, EXTENSION_CONTINUATION, Event, Header, LAMPORT_MAX,
-    NOTE_BYTES_MAX, OPERATIONS_MAX, Operation, SCHEMA_VERSION, operations_bytes,
+    ChainId, DEPENDENCIES_MAX, EVENT_BYTES_MAX, EXTENSION_CONTINUATION, EXTENSION_CREATION, Event, Header,
+    LAMPORT_MAX, NOTE_BYTES_MAX, OPERATIONS_MAX, Operation, SCHEMA_VERSION, operations_bytes,
 };
 use crate::ids::{Boot, EventId};
 use crate::name::{Document, Kind};
@@ -119,6 +119,12 @@ impl Draft {
         if lamport > LAMPORT_MAX {
             return Err(WriteError::Exhausted(write.document.clone()));
         }
+        let mut extensions = self.extensions.clone();
+        let is_new = write.document.kind() == Kind::Entry && self.incarnation > state.incarnation();
+        let is_append = self.operations.iter().all(|operation| operation.appended().is_some());
+        if is_new && !is_append && !dependencies.is_empty() {
+            extensions.insert(EXTENSION_CREATION, vec![]);
+        }
         Ok(Header {
             schema: SCHEMA_VERSION,
             fleet: held.fleet,
@@ -133,7 +139,7 @@ impl Draft {
             time_ms: time_above(write.time_ms, state),
             by: write.by.clone(),
             reason: write.reason.clone(),
-            extensions: self.extensions.clone(),
+            extensions,
         })
     }
 }
@@ -199,7 +205,7 @@ fn time_above(time_ms: u64, state: &DocumentState) -> u64 {
 }
 
 /// The event that continues the write of another one, which is the last of its chain and document.
-fn continuation(before: &Event, operations: Vec<Operation>) -> Event {
+pub(in crate::replica) fn continuation(before: &Event, operations: Vec<Operation>) -> Event {
     let header = before.header();
     let header = Header {
         author_seq: header.author_seq + 1,
@@ -233,7 +239,7 @@ fn check_one_event(operations: &[Operation]) -> Result<(), WriteError> {
     Ok(())
 }
 
-pub(super) fn too_large(what: &'static str, limit: usize, found: usize) -> WriteError {
+pub(in crate::replica) fn too_large(what: &'static str, limit: usize, found: usize) -> WriteError {
     WriteError::TooLarge { what, limit, found }
 }
 

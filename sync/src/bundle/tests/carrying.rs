@@ -134,3 +134,29 @@ impl Node {
         }
     }
 }
+
+#[test]
+fn a_bundle_of_a_trimmed_scope_serves_newcomers_and_stores_that_were_offline() {
+    let (mut hub, _) = fleet();
+    let scope = Scope::entries("acme", "shop");
+    let scopes = [Scope::fleet(), scope.clone()];
+    let write = |hub: &mut Node, count: u64| {
+        testing::put(&mut hub.replica, Kind::Entry, "acme", "shop/milk", json!({"spec": {"count": count}}));
+        hub.replica.commit().unwrap();
+    };
+    let [mut offline, newcomer] =
+        [8, 9].map(|key| Node::new(testing::open(MemoryStore::new(), key, 1), hub_kind()));
+    write(&mut hub, 1);
+    testing::carry(&hub.replica, &mut offline.replica);
+    write(&mut hub, 2);
+    testing::trim(&mut hub.replica, &scope);
+    for mut node in [offline, newcomer] {
+        let known = scopes.iter().map(|scope| (scope.clone(), node.replica.vector(scope))).collect();
+        let imported = node.take(&hub.write(hub.exporter(Purpose::Hubs, &scopes, &known)));
+        assert!(imported.missing.is_empty() && imported.refused == 0, "{imported:?}");
+        while node.replica.execute_outdated().unwrap() {}
+        let milk = Document::new(Kind::Entry, "acme", "shop/milk").unwrap();
+        assert_eq!(node.replica.state(&milk).unwrap(), hub.replica.state(&milk).unwrap());
+        assert_eq!(node.replica.digest(&scope), hub.replica.digest(&scope));
+    }
+}

@@ -98,6 +98,20 @@ impl Engine {
         self.away.forget_revoked(replica);
     }
 
+    /// Ends the sessions that are about to send a trimmed scope to a peer that would take its gaps for a violation.
+    pub(super) fn end_without_retention(&mut self, replica: &Replica, out: &mut Vec<Output>) {
+        let capability = Capability::Retention;
+        for scope in replica.trimmed_scopes() {
+            let is_stuck = |session: &Session| {
+                !session.supports(capability) && session.queue.pending().contains_key(scope)
+            };
+            self.end_those(
+                |session| is_stuck(session).then(|| Reason::Capability { capability, scope: scope.clone() }),
+                out,
+            );
+        }
+    }
+
     /// Ends each session for which there is a reason.
     fn end_those(&mut self, why: impl Fn(&Session) -> Option<Reason>, out: &mut Vec<Output>) {
         let ended = self.sessions.iter().filter_map(|(id, session)| Some((id, why(session)?)));

@@ -43,6 +43,15 @@ pub(in crate::replica) struct Positions {
 }
 
 impl Positions {
+    /// Returns the least position, or 0.
+    pub(in crate::replica) fn first(&self) -> u64 {
+        if self.has_overflow() { self.first_spilled } else { self.recent.first().copied().unwrap_or(0) }
+    }
+
+    pub(in crate::replica) fn is_empty(&self) -> bool {
+        self.recent.is_empty()
+    }
+
     /// Returns the greatest position, or 0.
     pub(in crate::replica) fn last(&self) -> u64 {
         self.recent.last().copied().unwrap_or(0)
@@ -152,10 +161,15 @@ impl Held {
         let mut overflow;
         loop {
             for position in positions.iter().rev() {
+                if *position < self.trims.kept_from(&scope) {
+                    return Ok(true);
+                }
                 let event = self.indexed_event(&scope, *position)?;
                 match event.filter(|event| event.header().document == *document) {
+                    Some(event) if self.trims.drops(&scope, &event) => {}
                     Some(event) if visit(&event, *position).is_break() => return Ok(true),
                     Some(_) => {}
+                    None if *position <= self.trims.trimmed_through(&scope) => {}
                     None => return Ok(false),
                 }
             }
@@ -181,12 +195,35 @@ impl Held {
             return Ok(None);
         }
         history.reverse();
+        let scope = document.scope();
+        self.trims.filter(&scope, &mut history);
+        if self.trims.is_trimmed(&scope) {
+            return Ok(Some(history));
+        }
         let ids: BTreeSet<EventId> = history.iter().map(|row| row.event.id()).collect();
         let record = self.entry_record(document)?;
         let heads = record.iter().flat_map(|record| record.state.heads());
         let mut needed = heads.chain(history.iter().flat_map(|row| &row.event.header().dependencies));
         let is_complete = needed.all(|id| ids.contains(id));
         Ok(is_complete.then_some(history))
+    }
+
+    /// Returns whether an entry has events with all these ids.
+    pub(in crate::replica) fn has_entry_events(
+        &self,
+        document: &Document,
+        ids: &[EventId],
+    ) -> Result<bool, StoreError> {
+        let record = self.entry_record(document)?;
+        let heads = record.as_ref().map_or(&[][..], |record| record.state.heads());
+        let mut wanted: BTreeSet<&EventId> = ids.iter().filter(|id| !heads.contains(id)).collect();
+        if !wanted.is_empty() {
+            self.visit_entry_back(document, &mut |event, _| {
+                wanted.remove(&event.id());
+                if wanted.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
+        Ok(wanted.is_empty())
     }
 
     /// Returns the entries whose records are unreadable, or lack an event of this record of the log.
@@ -197,7 +234,10 @@ impl Held {
     ) -> Result<Vec<Document>, StoreError> {
         let mut stale = vec![];
         let Record::Group(group) = record else { return Ok(stale) };
-        for event in group.events().filter(|_| group.scope().is_entries()) {
+        for event in group
+            .events()
+            .filter(|event| group.scope().is_entries() && !self.trims.drops(group.scope(), event))
+        {
             let header = event.header();
             let record = match self.durable_entry(&header.document) {
                 Err(StoreError::Damaged { .. }) => None,

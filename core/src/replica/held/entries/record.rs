@@ -21,6 +21,7 @@ use crate::store::keys::{self, EntryIndex};
 use crate::store::{Order, Store, StoreError, scan_around};
 
 const FLAG_LOG: u8 = 1;
+const FLAG_IRREGULAR: u8 = 2;
 
 /// The state of an entry, and where its events are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,6 +32,9 @@ pub(in crate::replica) struct EntryRecord {
     pub(in crate::replica) positions: Positions,
     /// Whether all events are appends.
     pub(in crate::replica) is_log: bool,
+    /// Whether a trim may have left events that precede their dependencies in the log, or that belong to another
+    /// incarnation than they name. Concurrent events then need a rebuild.
+    pub(in crate::replica) is_irregular: bool,
 }
 
 impl EntryRecord {
@@ -38,11 +42,14 @@ impl EntryRecord {
     pub(in crate::replica) fn of(history: &[HistoryEntry], state: Arc<DocumentState>, version: u64) -> Self {
         let positions: Positions = history.iter().map(|row| row.position).collect();
         let is_log = history.iter().all(|row| row.event.is_append());
-        Self { version: version.max(positions.last()), state, positions, is_log }
+        Self { version: version.max(positions.last()), state, positions, is_log, is_irregular: false }
     }
 
     /// Returns the terms of the entry's labels and conflicts, in ascending order.
     pub(super) fn terms(&self) -> Vec<Term> {
+        if self.state.incarnation() == 0 {
+            return vec![];
+        }
         let labels = if self.state.is_live() { labels(&self.state) } else { BTreeMap::new() };
         let mut terms: Vec<Term> = labels.iter().map(|(key, value)| Term::label(key, value)).collect();
         terms.extend((!self.state.conflicts().is_empty()).then_some(Term::CONFLICT));
@@ -53,7 +60,7 @@ impl EntryRecord {
     pub(super) fn encode(&self, chains: &mut ChainNumbers) -> Vec<u8> {
         let mut writer = Writer { bytes: Vec::with_capacity(256) };
         writer.byte(ENTRY_RECORD_VERSION);
-        writer.byte(if self.is_log { FLAG_LOG } else { 0 });
+        writer.byte((u8::from(self.is_log) * FLAG_LOG) | (u8::from(self.is_irregular) * FLAG_IRREGULAR));
         writer.varint(self.version);
         self.positions.encode(&mut writer);
         self.state.pack_with(&mut writer, &mut |writer, chain| writer.varint(chains.number(chain)));
@@ -77,7 +84,8 @@ impl EntryRecord {
             let number = reader.varint("chain")?;
             chains.and_then(|chains| chains.chains.get(&number).copied()).ok_or_else(|| reader.fault("chain"))
         })?;
-        Ok(Self { version, state: Arc::new(state), positions, is_log: flags & FLAG_LOG != 0 })
+        let (is_log, is_irregular) = (flags & FLAG_LOG != 0, flags & FLAG_IRREGULAR != 0);
+        Ok(Self { version, state: Arc::new(state), positions, is_log, is_irregular })
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
+use super::DirtyEntry;
 use super::record::{EntryRecord, Term};
 use crate::name::{Document, Kind, Scope, ScopeKind};
 use crate::replica::held::Held;
@@ -55,6 +56,12 @@ impl NameRange {
     }
 }
 
+impl DirtyEntry {
+    fn visit(&self, document: &Document, visit: &mut VisitEntry<'_>) -> ControlFlow<()> {
+        self.record().map_or(ControlFlow::Continue(()), |record| visit(document.clone(), Some(record)))
+    }
+}
+
 impl Held {
     /// Returns the scopes that can have entries with a prefix, in the order of namespaces and entry names.
     pub(in crate::replica) fn entry_scopes(&self, namespace: Option<&str>, prefix: &str) -> Vec<Scope> {
@@ -93,7 +100,7 @@ impl Held {
                     break;
                 }
                 pending = next_dirty();
-                visit(document.clone(), Some(Arc::clone(&entry.record)))?;
+                entry.visit(document, visit)?;
                 if is_same {
                     return ControlFlow::Continue(());
                 }
@@ -102,8 +109,7 @@ impl Held {
         })?;
         if flow.is_continue() {
             let mut rest = pending.into_iter().chain(std::iter::from_fn(next_dirty));
-            let _ = rest
-                .try_for_each(|(document, entry)| visit(document.clone(), Some(Arc::clone(&entry.record))));
+            let _ = rest.try_for_each(|(document, entry)| entry.visit(document, visit));
         }
         Ok(())
     }
@@ -190,6 +196,11 @@ impl Held {
         }
         Ok(found)
     }
+}
+
+/// Returns the bounds of all entries of a scope.
+pub(super) fn bounds_of(scope: &Scope) -> Option<(Document, Document)> {
+    bounds_in(scope, &NameRange::after(None))
 }
 
 /// Returns the bounds of the part of a range that lies in a scope, or `None` if that is empty.

@@ -129,7 +129,7 @@ impl Examination {
             let Ok(document) = document_in(&self.found.scope, key.0, &key.1) else { continue };
             self.found.counts.documents += 1;
             let history = documents.held.history(&document)?;
-            let past = documents.held.catalog.past(&document);
+            let past = documents.held.past(&document);
             wrong_causes(past, &history).into_iter().for_each(|finding| self.note(finding));
             if !documents.is_entry_sound(&document)? {
                 self.note(Finding { document: Some(document), ..Finding::at(FindingKind::Document, None) });
@@ -223,7 +223,7 @@ fn wrong_causes(past: Past, history: &[HistoryEntry]) -> Vec<Finding> {
     let is_checkpoint = |entry: &HistoryEntry| {
         entry.event.header().extensions.contains_key(&EXTENSION_CHECKPOINT) && entry.effect.covers()
     };
-    let is_checkpointed = past == Past::Closed || history.iter().any(is_checkpoint);
+    let is_checkpointed = past != Past::Whole || history.iter().any(is_checkpoint);
     let lamports: BTreeMap<EventId, u64> =
         history.iter().map(|entry| (entry.event.id(), entry.event.header().lamport)).collect();
     let incarnations: BTreeSet<u32> = history.iter().map(|entry| entry.event.header().incarnation).collect();

@@ -15,7 +15,7 @@ use crate::event::version_vector::Vector;
 use crate::event::{ChainId, Event};
 use crate::ids::{Author, EventId, FleetId};
 use crate::log::{Entry, Placed};
-use crate::name::Document;
+use crate::name::{Document, Kind};
 use crate::replica::held::catalog::scope::{Covered, ScopeState};
 use crate::replica::held::missing::Fault;
 use crate::replica::held::prune::is_covered;
@@ -203,7 +203,7 @@ impl Order {
         *place = record.last().seq.max(*place);
         let Record::Group(group) = record else { return false };
         let mut is_waited_for = self.enrolments.values().flatten().any(|(chain, _)| *chain == record.chain());
-        for event in group.events() {
+        for event in group.events().filter(|_| !group.scope().is_entries()) {
             let seen = self.documents.entry(event.header().document.clone()).or_default();
             seen.events.insert(event.id());
             seen.next_lamport = seen.next_lamport.max(event.header().lamport + 1);
@@ -233,6 +233,10 @@ impl Order {
 
     fn can_build(&self, event: &Event, group: &Group) -> bool {
         let header = event.header();
+        // No checkpoint covers an entry. Its dependencies were placed before it, unless a trim dropped them.
+        if header.document.kind() == Kind::Entry {
+            return true;
+        }
         if let Some(checkpoint) = Checkpoint::in_event(event) {
             return checkpoint.covered().iter().all(|(chain, seq)| {
                 let is_own = *chain == header.chain || chain.is_closing() || self.vector.is_closed(chain);

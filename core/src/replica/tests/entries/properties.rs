@@ -45,7 +45,7 @@ fn incremental_states_equal_a_rebuild() {
     }
 }
 
-/// Stages a commit on up to `keys` entries and the log.
+/// Stages a commit on up to `keys` entries and the log. The second entry is never deleted.
 pub(super) fn edit(random: &mut Random, node: &mut Replica, keys: u64, value: u64) {
     let mut writes = vec![];
     let first = random.below(keys) as usize;
@@ -62,7 +62,10 @@ pub(super) fn edit(random: &mut Random, node: &mut Replica, keys: u64, value: u6
                 _ => {}
             }
         }
-        writes.push((*key, if is_live && random.chance(70) { deletion(node, key) } else { operations }));
+        writes.push((
+            *key,
+            if is_live && index != 1 && random.chance(120) { deletion(node, key) } else { operations },
+        ));
     }
     if random.chance(300) {
         writes.push(("log", vec![Operation::append(0, &value.to_string())]));

@@ -169,7 +169,7 @@ fn filled(entries: usize) -> Node {
 }
 
 /// Returns a copy of a store's disk after a change.
-fn changed(node: &Node, batch: Batch) -> MemoryStore {
+pub(super) fn changed(node: &Node, batch: Batch) -> MemoryStore {
     let mut disk = node.store().fork_applied();
     disk.apply(batch).unwrap();
     disk.flush().unwrap();

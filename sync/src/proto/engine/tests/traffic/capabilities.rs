@@ -58,6 +58,32 @@ fn a_cut_is_recognised_by_its_code_and_only_from_an_older_peer_by_its_text() {
     }
 }
 
+#[test]
+fn a_trimmed_scope_reaches_only_peers_with_the_capability() {
+    for has_retention in [true, false] {
+        let mut world = Table::set();
+        let [hub, other] =
+            [("hub-eu", HUB_EU), ("hub-us", HUB_US)].map(|(name, key)| world.hub(name, key, 1));
+        (1..4).for_each(|value| world.write(hub, Kind::Entry, "shop/milk", value));
+        let scope = Scope::entries("acme", "shop");
+        testing::trim(&mut world.nodes[hub].replica, &scope);
+        let changed = [Scope::fleet(), scope.clone()].into();
+        world.input(hub, Input::Committed { changed });
+        let capabilities = Capabilities::CURRENT.with(Capability::Retention, has_retention);
+        connect_announcing(&mut world, other, hub, capabilities);
+        world.pass(1_000);
+        while world.nodes[other].replica.execute_outdated().unwrap() {}
+        assert_eq!(world.shows(other, Kind::Entry, "shop/milk", 3), has_retention);
+        assert_eq!(world.nodes[other].replica.vector(&scope).is_empty(), !has_retention);
+        if has_retention {
+            assert_eq!(world.peer(hub, other).state, PeerState::InSync);
+        } else {
+            let reason = world.reason(hub, other);
+            assert!(reason.contains("entries/acme/shop needs the capability \"retention\""), "{reason}");
+        }
+    }
+}
+
 /// Connects two nodes, whose handshakes announce these capabilities.
 fn connect_announcing(world: &mut Table, dialler: usize, acceptor: usize, capabilities: Capabilities) {
     world.start(dialler, acceptor);

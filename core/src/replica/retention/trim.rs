@@ -1,0 +1,233 @@
+//! Trims the history and the deleted entries of a scope, as log compaction does in Raft.
+//!
+//! The authority chooses a prefix of its log, writes a snapshot of each entry that has to outlast it, and then
+//! announces the trim. Until then the snapshots have no effect, so an interrupted trim is harmless.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use crate::document::entry::SNAPSHOT_BYTES_MAX;
+use crate::document::view::difference;
+use crate::event::version_vector::{Head, Vector};
+use crate::event::{ChainId, EXTENSION_SNAPSHOT, Event};
+use crate::log::Entry;
+use crate::name::{Document, Scope};
+use crate::replica::Replica;
+use crate::replica::held::entries::{EntryRecord, NameRange};
+use crate::replica::held::record_check::id_at;
+use crate::replica::held::trims::TrimStatement;
+use crate::replica::write::draft::{Draft, continuation, too_large};
+use crate::replica::write::{ChangeRequest, Write, WriteError};
+use crate::store::{Order, StoreError};
+
+/// Bytes of log that one step reads, and bytes of values of which it writes snapshots.
+const STEP_BYTES: usize = 1 << 20;
+/// Most entries that one step looks at.
+const STEP_ENTRIES: usize = 256;
+
+/// A trim in progress at the authority. Dropping it abandons the trim.
+#[derive(Debug)]
+pub struct Trim {
+    scope: Scope,
+    through_position: u64,
+    /// The number of rewrites of the scope's log. Another one invalidates all that follows.
+    rewrites: Option<u64>,
+    /// The last position of the prefix, as far as it was read.
+    cut: u64,
+    horizon: Vector,
+    phase: Phase,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// Reads the prefix of the log.
+    Horizon,
+    /// Writes snapshots of the entries after this one.
+    Snapshots(Option<Document>),
+    Done,
+}
+
+impl Replica {
+    /// Begins to trim the events of a scope of entries up to a position, and the entries that they delete.
+    ///
+    /// A group of events that ends after the position stays whole. The replica must hold the key of the fleet's
+    /// authority, and the caller must know that every replica has
+    /// [`Capability::Retention`](crate::capability::Capability::Retention). Writes nothing.
+    ///
+    /// # Panics
+    /// If the scope is not one of entries.
+    pub fn begin_trim(&mut self, scope: &Scope, through_position: u64) -> Result<Trim, WriteError> {
+        assert!(scope.is_entries(), "only entries are trimmed");
+        self.check_writable()?;
+        self.index_for(Some(self.fleet().into()))?;
+        let through_position = through_position.min(self.position());
+        let (scope, horizon) = (scope.clone(), Vector::default());
+        Ok(Trim { scope, through_position, rewrites: None, cut: 0, horizon, phase: Phase::Horizon })
+    }
+
+    /// Does a bounded part of a trim, which the caller commits. Other writes and merges may come between steps.
+    ///
+    /// Returns true once the statement is staged, or if earlier trims have left nothing to trim. Each replica then
+    /// drops the events in [`Replica::execute_outdated`]. Fails if events or records of the scope are damaged.
+    pub fn trim_step(&mut self, trim: &mut Trim, by: &str, time_ms: u64) -> Result<bool, WriteError> {
+        self.check_writable()?;
+        if matches!(trim.phase, Phase::Done) {
+            return Ok(true);
+        }
+        // A snapshot must not preserve what a revocation withdraws, or an earlier trim drops.
+        if self.outdated() > 0 {
+            self.execute_outdated()?;
+            return Ok(false);
+        }
+        if self.held().has_holes(&trim.scope) {
+            let reason =
+                format!("events of {} are missing; trim it after a peer has restored them", trim.scope);
+            return Err(StoreError::Damaged { key: None, reason }.into());
+        }
+        let rewrites = self.held().catalog.scope(&trim.scope).map(|state| state.rewrites);
+        if trim.rewrites != rewrites {
+            *trim = Trim { rewrites, ..self.begin_trim(&trim.scope, trim.through_position)? };
+        }
+        let origin = |document: Document| Write::new(document, ChangeRequest::Delete, by, time_ms);
+        match &trim.phase {
+            Phase::Horizon => self.extend_horizon(trim)?,
+            Phase::Snapshots(after) => {
+                trim.phase = match self.write_snapshots(trim, after.as_ref(), &origin)? {
+                    Some(last) => Phase::Snapshots(Some(last)),
+                    None => self.write_statement(trim, &origin).map(|()| Phase::Done)?,
+                };
+            }
+            Phase::Done => {}
+        }
+        Ok(matches!(trim.phase, Phase::Done))
+    }
+
+    /// Returns the greatest position whose event a trim has dropped here, or for which a gap stands. 0 if none.
+    ///
+    /// A reader of [`Replica::events`] whose cursor is smaller has missed events.
+    pub fn trimmed_through(&self, scope: &Scope) -> u64 {
+        self.held().trims.trimmed_through(scope)
+    }
+
+    /// Iterates over the scopes for which the authority has announced a trim.
+    pub fn trimmed_scopes(&self) -> impl Iterator<Item = &Scope> {
+        self.held().trims.scopes()
+    }
+
+    /// Reads the next part of the prefix.
+    fn extend_horizon(&self, trim: &mut Trim) -> Result<(), StoreError> {
+        let held = self.held();
+        let read = held.log.read(&trim.scope, trim.cut, STEP_BYTES)?;
+        // What lies beyond a fork differs between replicas.
+        let limit =
+            |chain: &ChainId| held.authority.fork(&trim.scope, chain).map_or(u64::MAX, |place| place - 1);
+        let mut last: BTreeMap<ChainId, &Entry> = BTreeMap::new();
+        for entry in read.entries.iter().take_while(|entry| entry.last <= trim.through_position) {
+            trim.cut = entry.last;
+            let is_further = last.get(&entry.chain).is_none_or(|last| last.last_seq < entry.last_seq);
+            if is_further && !entry.chain.is_closing() && entry.first_seq <= limit(&entry.chain) {
+                last.insert(entry.chain, entry);
+            }
+        }
+        for (chain, entry) in last {
+            let seq = entry.last_seq.min(limit(&chain));
+            if let Some(id) = id_at(&held.decode(&entry.bytes)?, seq) {
+                trim.horizon.advance(chain, Head { seq, id });
+            }
+        }
+        if read.end || trim.cut < read.next {
+            let earlier = held.trims.horizon(&trim.scope);
+            trim.horizon.join(&earlier);
+            trim.phase = if trim.horizon == earlier { Phase::Done } else { Phase::Snapshots(None) };
+        }
+        Ok(())
+    }
+
+    /// Writes the snapshots of the next entries. Returns the last entry that it looked at, or `None` at the end.
+    fn write_snapshots(
+        &mut self,
+        trim: &Trim,
+        after: Option<&Document>,
+        origin: &dyn Fn(Document) -> Write,
+    ) -> Result<Option<Document>, WriteError> {
+        let (mut part, mut bytes) = (vec![], 0);
+        let range = NameRange::after(after.map(Document::name));
+        self.held().scan_entries(&trim.scope, &range, Order::Ascending, &mut |document, record| {
+            bytes += record.as_ref().map_or(0, |record| record.state.bytes() as usize);
+            part.push((document, record));
+            if part.len() < STEP_ENTRIES && bytes < STEP_BYTES {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        let last = part.last().map(|(document, _)| document.clone());
+        for (document, record) in part {
+            let record = if record.is_some() { record } else { self.held().load_entry(&document)? };
+            if let Some(record) = record.filter(|record| needs_snapshot(record, trim.cut)) {
+                self.write_snapshot(&trim.scope, record, &origin(document))?;
+            }
+        }
+        Ok(last)
+    }
+
+    fn write_snapshot(
+        &mut self,
+        scope: &Scope,
+        record: Arc<EntryRecord>,
+        origin: &Write,
+    ) -> Result<(), WriteError> {
+        let author = self.index_for(Some(self.fleet().into()))?;
+        let state = Arc::unwrap_or_clone(record).state;
+        let parts = state.to_snapshot(self.next_epoch(scope));
+        let mut parts =
+            parts.map_err(|bytes| too_large("bytes in one entry", SNAPSHOT_BYTES_MAX, bytes))?.into_iter();
+        let extensions = parts.next().map(|part| (EXTENSION_SNAPSHOT, part)).into_iter().collect();
+        let draft = Draft { incarnation: state.incarnation(), operations: vec![], extensions };
+        let mut events = draft.events(self.held(), author, origin, state)?;
+        for part in parts {
+            let mut header = continuation(&events[events.len() - 1], vec![]).header().clone();
+            header.extensions.insert(EXTENSION_SNAPSHOT, part);
+            events.push(Arc::new(Event::new(header, vec![])));
+        }
+        let appended = self.documents.append(author, &events);
+        Ok(self.poisoned_by(appended).map(drop)?)
+    }
+
+    fn write_statement(&mut self, trim: &Trim, origin: &dyn Fn(Document) -> Write) -> Result<(), WriteError> {
+        let author = self.index_for(Some(self.fleet().into()))?;
+        let document = TrimStatement::document(&trim.scope).expect("a scope of entries has valid names");
+        let held = self.held().catalog.scope(&trim.scope).into_iter().flat_map(|state| state.vector.iter());
+        let end =
+            held.filter(|(chain, _)| !chain.is_closing()).map(|(chain, head)| (chain, head.last_place()));
+        let statement = TrimStatement {
+            epoch: self.next_epoch(&trim.scope),
+            horizon: trim.horizon.clone(),
+            end: end.collect(),
+        };
+        let state = self.documents.load(&document)?.unwrap_or_default();
+        let incarnation = state.incarnation() + u32::from(!state.is_live());
+        let draft = Draft {
+            incarnation,
+            operations: difference(&state, &statement.registers()),
+            extensions: BTreeMap::new(),
+        };
+        let events = draft.events(self.held(), author, &origin(document), state)?;
+        let appended = self.documents.append(author, &events);
+        Ok(self.poisoned_by(appended).map(drop)?)
+    }
+
+    fn next_epoch(&self, scope: &Scope) -> u64 {
+        let trims = &self.held().trims;
+        trims.statement(scope).map_or(0, |statement| statement.epoch).max(trims.epoch(scope)) + 1
+    }
+}
+
+/// Returns whether an entry loses events up to a position, and has a state that must outlast them.
+///
+/// A deleted entry with later events keeps its tombstone until a trim drops those too.
+fn needs_snapshot(record: &EntryRecord, cut: u64) -> bool {
+    let outlasts = record.state.is_live() || record.positions.last() > cut;
+    record.positions.first() <= cut && record.state.incarnation() > 0 && outlasts
+}

@@ -1,0 +1,304 @@
+//! Trims: what they drop, and what becomes of the writes of a store that was offline.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::properties::{KEYS, assert_rebuilt, converge, crashed, deliver_some, edit};
+use super::*;
+use crate::document::Effect;
+use crate::event::Event;
+use crate::event::record::Record;
+use crate::ids::EventId;
+use crate::replica::{PastError, Trim, WriteError, as_of, before, state_from};
+use crate::store::keys as store_keys;
+use crate::testing::random::{Random, seeds};
+
+#[test]
+fn a_trim_drops_history_deleted_entries_and_appends_everywhere() {
+    let mut nodes = stores(3);
+    let [first, second, newcomer] = nodes.get_disjoint_mut([0, 1, 2]).unwrap();
+    for sale in 0..600 {
+        write(second, "milk", vec![set("/spec/x", sale)]);
+        write(second, "log", vec![Operation::append(0, &format!("\"{sale:0400}\""))]);
+    }
+    write(second, "gone", vec![set("/spec/x", 1), set("/metadata/labels/tier", "\"gold\"")]);
+    delete(second, "gone");
+    write(first, "milk", vec![set("/spec/x", "\"other\"")]);
+    carry(second, first);
+    let horizon = first.position();
+    write(first, "log", vec![Operation::append(0, "1")]);
+    let (milk, version) = (state(first, "milk"), first.version(&entry("milk")));
+    assert_eq!(first.trimmed_through(&shop()), 0);
+
+    trim(first, horizon);
+
+    assert_eq!((first.trimmed_through(&shop()), first.version(&entry("milk"))), (horizon, version));
+    sync(first, second);
+    sync(second, newcomer);
+    for node in &nodes {
+        let node = &finished(node);
+        assert_eq!(state(node, "milk").conflicts(), milk.conflicts());
+        assert_eq!(
+            state(node, "milk").origin(&milk.first().unwrap().id),
+            milk.origin(&milk.first().unwrap().id)
+        );
+        assert!(node.entry(&entry("gone")).unwrap().is_none());
+        assert_eq!((node.documents_in(&shop()), gaps(node)), (2, 2));
+        let kept = node.events(&shop(), 0, usize::MAX).unwrap().entries;
+        assert_eq!(kept.iter().map(|row| row.event.is_snapshot()).collect::<Vec<_>>(), [false, true]);
+        assert!((1..kept[0].position).contains(&node.trimmed_through(&shop())));
+        assert_eq!(stored_keys(node, store_keys::EntryIndex::Positions.all(&shop())).len(), 0);
+        assert_sound(node);
+    }
+}
+
+#[test]
+fn an_offline_store_keeps_its_writes_and_resurrects_nothing() {
+    let mut nodes = stores(2);
+    let [first, away] = nodes.get_disjoint_mut([0, 1]).unwrap();
+    for key in ["edited", "zombie", "dropped", "again"] {
+        write(first, key, vec![set("/spec/x", 1), set("/spec/y", 1), set("/spec/z", 1)]);
+    }
+    delete(first, "again");
+    write(first, "log", vec![Operation::append(0, "1")]);
+    sync(first, away);
+    write(away, "edited", vec![set("/spec/x", 2), remove("/spec/y")]);
+    write(away, "zombie", vec![set("/spec/x", 2)]);
+    write(away, "again", vec![set("/spec/away", 1)]);
+    write(away, "new", vec![set("/spec/x", 2)]);
+    write(away, "log", vec![Operation::append(0, "2")]);
+    write(first, "edited", vec![set("/spec/z", 3)]);
+    ["zombie", "dropped"].into_iter().for_each(|key| delete(first, key));
+    trim(first, u64::MAX);
+    write(first, "again", vec![set("/spec/first", 1)]);
+
+    sync(first, away);
+    sync(away, first);
+
+    for node in [&*first, &*away] {
+        assert_eq!(keys(node, Bound::Unbounded, Order::Ascending, 9), ["again", "edited", "new"]);
+        assert_eq!(shown(node, "edited"), ["/spec/x=2", "/spec/z=3"]);
+        assert_eq!(shown(node, "again"), ["/spec/away=1", "/spec/first=1"]);
+        assert_eq!((node.conflicted(), node.history(&entry("log")).unwrap().len()), (vec![], 1));
+        assert_sound(node);
+    }
+    write(away, "zombie", vec![set("/spec/y", 4)]);
+    sync(away, first);
+    assert_eq!(shown(first, "zombie"), ["/spec/y=4"]);
+}
+
+#[test]
+fn a_large_entry_takes_a_snapshot_of_several_events() {
+    let mut nodes = stores(2);
+    let [first, newcomer] = nodes.get_disjoint_mut([0, 1]).unwrap();
+    let value = format!("\"{}\"", "x".repeat(30_000));
+    for key in ["a", "b", "c"] {
+        write(first, key, (0..10).map(|field| set(&format!("/spec/{field}"), &value)).collect());
+    }
+    let expected = shown(first, "b");
+    trim(first, u64::MAX);
+    sync(first, newcomer);
+    assert_eq!(newcomer.history(&entry("b")).unwrap().len(), 5);
+    assert_eq!(shown(newcomer, "b"), expected);
+}
+
+#[test]
+fn the_past_before_a_snapshot_is_forgotten() {
+    let mut first = stores(1).remove(0);
+    write(&mut first, "milk", vec![set("/spec/x", 1)]);
+    let horizon = first.position();
+    write(&mut first, "milk", vec![set("/spec/y", 2)]);
+    trim(&mut first, horizon);
+    write(&mut first, "milk", vec![set("/spec/y", 3)]);
+    let history = first.history(&entry("milk")).unwrap();
+    let [kept, snapshot, later] = &history[..] else { panic!("{history:?}") };
+    assert!(matches!(as_of(&history, 1_500), Err(PastError::Forgotten { since_ms: 2_000 })));
+    assert!(matches!(before(&history, &kept.event.id()), Err(PastError::Forgotten { .. })));
+    let earlier = before(&history, &later.event.id()).unwrap().unwrap();
+    assert_eq!(
+        earlier.state.registers().map(|(_, values)| &*values[0].value).collect::<Vec<_>>(),
+        ["1", "2"]
+    );
+    assert_eq!(state_from(&history, &|row| row.position <= snapshot.position).unwrap(), Some(earlier));
+    assert_eq!(state_from(&history, &|_| true).unwrap().unwrap().state, state(&first, "milk"));
+}
+
+#[test]
+fn only_the_authority_trims() {
+    let mut nodes = stores(2);
+    assert!(matches!(nodes[1].begin_trim(&shop(), 9), Err(WriteError::UnknownAuthor(_))));
+    trim(&mut nodes[0], u64::MAX);
+    assert_eq!(nodes[0].trimmed_scopes().count(), 0, "an empty scope needs no statement");
+}
+
+#[test]
+fn a_gap_without_a_statement_is_not_taken() {
+    let mut nodes = stores(2);
+    write(&mut nodes[0], "milk", vec![set("/spec/x", 1)]);
+    trim(&mut nodes[0], u64::MAX);
+    let log = nodes[0].log(&shop(), 0, usize::MAX).unwrap().entries;
+    let merged = nodes[1].merge(&log.iter().map(|entry| &entry.bytes).collect::<Vec<_>>()).unwrap();
+    assert_eq!((merged.accepted, merged.wanted.len()), (0, 2));
+}
+
+#[test]
+fn a_crash_at_any_step_of_a_trim_loses_nothing() {
+    let mut first = stores(1).remove(0);
+    (0..90).for_each(|key| stage(&mut first, vec![(&format!("{key:02}"), vec![set("/spec/x", key)])]));
+    delete(&mut first, "00");
+    let mut disks = vec![];
+    let mut running = first.begin_trim(&shop(), u64::MAX).unwrap();
+    while !first.trim_step(&mut running, "ann", 2_000).unwrap() || first.outdated() > 0 {
+        first.commit().unwrap();
+        first.execute_outdated().unwrap();
+        disks.extend((0..=first.store().unflushed()).map(|batches| first.store().fork_keeping(batches)));
+    }
+    for disk in disks {
+        let mut again = reopen(disk, 1, 3);
+        assert_eq!(keys(&again, Bound::Unbounded, Order::Ascending, 99).len(), 89);
+        trim(&mut again, u64::MAX);
+        assert_eq!((again.documents_in(&shop()), shown(&again, "89")), (89, vec!["/spec/x=89".to_owned()]));
+    }
+}
+
+#[test]
+fn a_trimmed_scope_survives_the_loss_of_its_records() {
+    let mut nodes = stores(2);
+    let [first, second] = nodes.get_disjoint_mut([0, 1]).unwrap();
+    (0..300).for_each(|key| stage(first, vec![(&format!("{key:03}"), vec![set("/spec/x", key)])]));
+    trim(first, u64::MAX);
+    sync(first, second);
+    second.settle().unwrap();
+    let run = stored_keys(second, store_keys::runs_in(&shop())).remove(2);
+    for lost in [store_keys::SCOPE.key(&shop()), store_keys::EntryIndex::Trim.key(&shop(), &[]), run] {
+        let mut batch = crate::store::Batch::default();
+        batch.put(lost, [0]);
+        let mut damaged = reopen(records::changed(second, batch), 2, 3);
+        finish(&mut damaged);
+        damaged.scrub_scope(&shop()).unwrap();
+        sync(first, &mut damaged);
+        assert!(!damaged.is_faulty(&shop()) && damaged.trimmed_through(&shop()) > 0);
+        assert_eq!(damaged.count(Kind::Entry), 300);
+        assert_sound(&damaged);
+    }
+}
+
+/// The twin is the set of all events that were ever written, as a fleet without trims would hold it.
+#[test]
+fn trimmed_fleets_converge_and_agree_with_an_untrimmed_twin() {
+    for seed in seeds(64) {
+        let random = &mut Random::new(seed);
+        let (mut nodes, mut running, mut twin) = (stores(4), None, BTreeMap::new());
+        let (sync_per_mille, keys) = (random.within(150..500), random.within(1..4));
+        for step in 0..150 {
+            let at = random.below(3) as usize;
+            if random.chance(sync_per_mille) {
+                // The third store is offline for the middle of the story.
+                let from = (at + random.within(1..3) as usize) % 3;
+                if !(50..120).contains(&step) || from.max(at) < 2 {
+                    let [from, to] = nodes.get_disjoint_mut([from, at]).unwrap();
+                    deliver_some(random, from, to);
+                }
+            } else if random.chance(250) {
+                step_trim(random, &mut nodes[0], &mut running);
+            } else if random.chance(60) {
+                nodes[at] = reopen(crashed(random, &nodes[at]), at as u16 + 1, 10 + step);
+                running = running.filter(|_| at > 0);
+            } else if random.chance(150) {
+                nodes[at].execute_outdated().unwrap();
+            } else {
+                edit(random, &mut nodes[at], keys, step);
+            }
+            for node in &mut nodes[..3] {
+                node.commit().unwrap();
+                let events = node.events(&shop(), 0, usize::MAX).unwrap().entries;
+                twin.extend(events.into_iter().map(|row| (row.event.id(), row.event)));
+            }
+            assert_rebuilt(&nodes[at], seed);
+        }
+        converge(&mut nodes);
+        for node in &nodes {
+            assert_rebuilt(node, seed);
+            KEYS.iter()
+                .for_each(|key| assert_eq!(state(node, key), state(&nodes[0], key), "seed {seed}, {key}"));
+        }
+        KEYS.iter().for_each(|key| compare_with_twin(&nodes[0], key, &twin, seed));
+        assert_sound(&nodes[random.below(4) as usize]);
+    }
+}
+
+fn step_trim(random: &mut Random, first: &mut Replica, running: &mut Option<Trim>) {
+    let position = first.position() + 5 - random.below(20).min(first.position());
+    let mut trim = running.take().unwrap_or_else(|| first.begin_trim(&shop(), position).unwrap());
+    let is_done = (0..random.within(1..4)).any(|_| first.trim_step(&mut trim, "ann", 2_000).unwrap());
+    *running = (!is_done).then_some(trim);
+}
+
+/// Asserts that a trim invents no value, and loses one only to a concurrent write with a greater Lamport time.
+fn compare_with_twin(node: &Replica, key: &str, twin: &BTreeMap<EventId, Arc<Event>>, seed: u64) {
+    let events: Vec<&Event> =
+        twin.values().map(|event| &**event).filter(|event| event.header().document == entry(key)).collect();
+    let (trimmed, whole) = (
+        state(node, key),
+        DocumentState::rebuild(events.iter().map(|event| (*event, Effect::Effective))).unwrap(),
+    );
+    // A replica that has dropped a deleted entry numbers its incarnations from 1 again.
+    let may_be_dropped =
+        events.iter().any(|event| event.operations().iter().any(|op| op.path() == DELETED_PATH));
+    if may_be_dropped {
+        return;
+    }
+    for (path, values) in trimmed.registers() {
+        assert!(
+            values.iter().all(|value| whole.values(path).contains(value)),
+            "seed {seed}: {key}{path} is invented"
+        );
+    }
+    for (path, values) in whole.registers() {
+        for lost in values.iter().filter(|value| !trimmed.values(path).contains(value)) {
+            let overwrites = |event: &&Event| {
+                event.header().lamport > lost.stamp.lamport
+                    && event.operations().iter().any(|op| op.path() == path)
+            };
+            let is_dropped = node.held().trims.drops(&shop(), &twin[&lost.stamp.id]);
+            assert!(is_dropped && events.iter().any(overwrites), "seed {seed}: {key}{path} is lost");
+        }
+    }
+}
+
+fn trim(first: &mut Replica, through_position: u64) {
+    first.commit().unwrap();
+    let mut trim = first.begin_trim(&shop(), through_position).unwrap();
+    while !first.trim_step(&mut trim, "ann", 2_000).unwrap() {
+        first.commit().unwrap();
+    }
+    finish(first);
+}
+
+fn sync(from: &Replica, to: &mut Replica) {
+    let merged = carry(from, to);
+    assert_eq!((merged.refused, merged.wanted), (vec![], vec![]));
+    finish(to);
+}
+
+fn delete(node: &mut Replica, key: &str) {
+    let operations = deletion(node, key);
+    write(node, key, operations);
+}
+
+/// Returns a store that has repeated what its last flush did not cover.
+fn finished(node: &Node) -> Node {
+    let mut node = reopen(node.store().fork(), 7, 10);
+    finish(&mut node);
+    node.settle().unwrap();
+    node
+}
+
+fn shown(node: &Replica, key: &str) -> Vec<String> {
+    state(node, key).registers().map(|(path, values)| format!("{path}={}", values[0].value)).collect()
+}
+
+fn gaps(node: &Replica) -> usize {
+    let log = node.log(&shop(), 0, usize::MAX).unwrap().entries;
+    log.iter().filter(|entry| matches!(node.held().decode(&entry.bytes), Ok(Record::Gap(_)))).count()
+}
