@@ -27,6 +27,8 @@ pub enum Capability {
     Transactions = 6,
     /// Accepts snapshots and gaps in scopes of entries, and drops what a trim covers. Since 0.3.0.
     Retention = 7,
+    /// Sends an embedded store only the spaces that its invitation names. Since 0.3.0.
+    SpaceRights = 8,
 }
 
 impl Capability {
@@ -39,6 +41,7 @@ impl Capability {
         Self::Entries,
         Self::Retention,
         Self::Rollouts,
+        Self::SpaceRights,
         Self::Transactions,
     ];
 
@@ -53,6 +56,7 @@ impl Capability {
             Self::Blobs => "blobs",
             Self::Transactions => "transactions",
             Self::Retention => "retention",
+            Self::SpaceRights => "space-rights",
         }
     }
 
@@ -136,6 +140,7 @@ mod tests {
             "blobs",
             "transactions",
             "retention",
+            "space-rights",
         ];
         for (bit, name) in names.into_iter().enumerate() {
             assert_eq!(Capability::from_name(name).into_iter().collect::<Capabilities>().bits(), 1 << bit);

@@ -310,6 +310,11 @@ impl DocumentState {
         self.removals.get(path).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns whether any write has lost to a concurrent one, including the removal of a map that another has filled.
+    pub(crate) fn is_contested(&self) -> bool {
+        !self.removals.is_empty() || !self.conflicts().is_empty()
+    }
+
     /// Returns the origin of the first or last event, or of one behind a present value or removal.
     pub fn origin(&self, id: &EventId) -> Option<&Origin> {
         self.origins.get(id).map(|referred| &referred.origin)

@@ -6,6 +6,7 @@ use super::ExportError;
 use crate::document::{DocumentState, Past, Stamp};
 use crate::event::{EXTENSION_CHECKPOINT, Header};
 use crate::ids::EventId;
+use crate::name::Kind;
 use crate::replica::HistoryEntry;
 
 /// Events that rebuilds may execute in any replay. This covers about 400 writes that are all concurrent.
@@ -17,7 +18,7 @@ const REBUILD_BUDGET_EVENTS_PER_WRITE: usize = 32;
 ///
 /// `history` holds the events of one document, as [`Replica::history`](crate::replica::Replica::history) returns them.
 /// The order depends only on the set of events. A write of several events is visited once. If compaction has pruned
-/// events, the replay starts at the checkpoint that covers them.
+/// events, the replay starts at the checkpoint that covers them, and after a trim at the entry's snapshot.
 ///
 /// A concurrent write costs a rebuild from all events before it. Rebuilds have a budget, and while that is exhausted,
 /// consecutive writes are visited together: with the header of the last one, whose reason then counts the others. Every
@@ -40,7 +41,7 @@ pub(super) fn replay_within(
     let writes = ordered_writes(history, is_pruned)?;
     let mut executed: Vec<&HistoryEntry> = Vec::with_capacity(history.len());
     // The state is `None` while it waits for a rebuild.
-    let mut state = Some(DocumentState::new());
+    let mut state = writes.first().is_none_or(|write| !write[0].event.is_snapshot()).then(DocumentState::new);
     let mut unvisited: Vec<&Header> = Vec::new();
     for (index, write) in writes.iter().enumerate() {
         budget_events += REBUILD_BUDGET_EVENTS_PER_WRITE;
@@ -76,13 +77,13 @@ pub(super) fn replay_within(
 ///
 /// In a pruned history, covered events are left out and checkpoints come first, since other events build on their values.
 fn ordered_writes(history: &[HistoryEntry], is_pruned: bool) -> Result<Vec<Vec<&HistoryEntry>>, ExportError> {
-    let mut events: Vec<&HistoryEntry> = history.iter().collect();
-    if is_pruned {
+    let (snapshot, mut events) = split_at_snapshot(history);
+    if is_pruned && snapshot.is_empty() {
         let last = rebuild(history)?;
         events.retain(|entry| !last.covers(&entry.event.header().chain, entry.event.header().author_seq));
     }
     events.sort_by_key(|entry| (!(is_pruned && is_checkpoint(entry)), Stamp::of(&entry.event)));
-    let mut writes: Vec<Vec<&HistoryEntry>> = Vec::new();
+    let mut writes = Vec::from_iter((!snapshot.is_empty()).then_some(snapshot));
     let mut write_of: BTreeMap<EventId, usize> = BTreeMap::new();
     for entry in events {
         let previous = entry.event.header().previous.filter(|_| entry.event.continues_write());
@@ -96,11 +97,26 @@ fn ordered_writes(history: &[HistoryEntry], is_pruned: bool) -> Result<Vec<Vec<&
     Ok(writes)
 }
 
+/// Returns the newest snapshot of a trim followed by the events that it has seen, and all other events.
+fn split_at_snapshot(history: &[HistoryEntry]) -> (Vec<&HistoryEntry>, Vec<&HistoryEntry>) {
+    let newest = history.iter().rfind(|entry| entry.effect.is_effective() && entry.event.is_snapshot());
+    let mut wanted = BTreeSet::from_iter(newest.map(|entry| entry.event.id()));
+    // The history is in causal order, so each event is met before its dependencies.
+    let (seen, mut others): (Vec<_>, Vec<_>) = history.iter().rev().partition(|entry| {
+        let is_seen = wanted.remove(&entry.event.id());
+        wanted.extend(entry.event.header().dependencies.iter().filter(|_| is_seen));
+        is_seen
+    });
+    others.reverse();
+    (seen, others)
+}
+
 fn is_checkpoint(entry: &HistoryEntry) -> bool {
     entry.event.header().extensions.contains_key(&EXTENSION_CHECKPOINT)
 }
 
 fn rebuild<'a>(events: impl IntoIterator<Item = &'a HistoryEntry>) -> Result<DocumentState, ExportError> {
-    let events = events.into_iter().map(|entry| (&*entry.event, entry.effect));
-    Ok(DocumentState::rebuild_from(Past::Closed, events)?)
+    let mut events = events.into_iter().map(|entry| (&*entry.event, entry.effect)).peekable();
+    let is_entry = events.peek().is_some_and(|(event, _)| event.header().document.kind() == Kind::Entry);
+    Ok(DocumentState::rebuild_from(if is_entry { Past::Trimmed } else { Past::Closed }, events)?)
 }

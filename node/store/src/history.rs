@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use driftless_core::document::DELETED_PATH;
-use driftless_core::event::Operation;
+use driftless_core::document::{DELETED_PATH, DocumentState};
+use driftless_core::event::{Header, Operation};
 use driftless_core::export::{AutomergeExport, replay};
-use driftless_core::replica::{HistoryEntry, as_of, whole_writes};
+use driftless_core::replica::{HistoryEntry, as_of, state_from, whole_writes};
 use pollster::block_on;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ use crate::{Error, Store};
 
 impl Store {
     /// Returns every write of an entry in the order in which this store received them: who made it, when, why, and
-    /// what it changed.
+    /// what it changed. A [trim](crate::Space::trim) appears as a revision with the whole value at that time.
     pub fn history(&self, key: &str) -> Result<Vec<Revision>, Error> {
         Ok(Revision::all(block_on(self.events_of(Mode::Blocking, key))?))
     }
@@ -83,8 +83,22 @@ pub struct Revision {
 impl Revision {
     pub(crate) fn all(history: Vec<HistoryEntry>) -> Vec<Self> {
         let mut counters: BTreeMap<String, BTreeMap<String, i64>> = BTreeMap::new();
-        let writes = whole_writes(history).into_iter().filter(|write| !write.event.is_append());
+        let snapshot = history.iter().rfind(|row| row.event.is_snapshot()).map(|last| {
+            let past = state_from(&history, &|row| row.position <= last.position);
+            (last.event.header().time_ms, past.ok().flatten().map(|past| past.state).unwrap_or_default())
+        });
+        // The totals of a counter before the snapshot of a trim are gone.
+        let mut knows_counters = snapshot.is_none();
+        let is_shown = |write: &HistoryEntry| match &snapshot {
+            Some((time_ms, _)) if write.event.is_snapshot() => write.event.header().time_ms == *time_ms,
+            _ => !write.event.is_append(),
+        };
+        let writes = whole_writes(history).into_iter().filter(is_shown);
         let revision = |write: HistoryEntry| {
+            if let Some((_, state)) = snapshot.as_ref().filter(|_| write.event.is_snapshot()) {
+                (counters, knows_counters) = (counters_of(state), true);
+                return Self::of_snapshot(write.event.header(), state);
+            }
             let (header, operations) = (write.event.header(), Vec::from_iter(write.event.operations()));
             for operation in operations.iter().filter(|_| write.effect.is_effective()) {
                 let Some((field, key)) = counter_key(operation.path()) else { continue };
@@ -99,6 +113,7 @@ impl Revision {
                 let value = match change {
                     FieldChange::Set(value) => Some(value),
                     FieldChange::Removed => None,
+                    FieldChange::Counted if !knows_counters => Some("(changed)".into()),
                     FieldChange::Counted => Some(counters.get(&field).map_or(Value::Null, sum)),
                     FieldChange::Edited => Some("(edited)".into()),
                 };
@@ -119,6 +134,27 @@ impl Revision {
         };
         writes.map(revision).collect()
     }
+
+    fn of_snapshot(header: &Header, state: &DocumentState) -> Self {
+        let value = Shown::of(state).root.filter(|_| state.is_live());
+        Self {
+            by: header.by.clone(),
+            reason: "history trimmed".to_owned(),
+            time: time_at(header.time_ms),
+            changes: value.iter().map(|value| (String::new(), Some(value.plain()))).collect(),
+            is_deletion: !state.is_live(),
+        }
+    }
+}
+
+/// Returns the totals of each counter of a state, by field and key.
+fn counters_of(state: &DocumentState) -> BTreeMap<String, BTreeMap<String, i64>> {
+    let mut counters: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    for (path, values) in state.registers() {
+        let Some((field, key)) = counter_key(path) else { continue };
+        counters.entry(field).or_default().insert(key.to_owned(), values[0].value.parse().unwrap_or(0));
+    }
+    counters
 }
 
 impl fmt::Display for Revision {

@@ -1,8 +1,11 @@
-//! An embedded store: durable, mergeable and explained.
+//! A replicated, event-sourced database inside your program.
 //!
-//! A [`Store`] keeps values of your own types under names such as `tills/17`. Each write is on disk when the call
-//! returns, signed, and with its reason. Several stores of one fleet can all write while they are apart, and
-//! [`Store::sync`] makes them equal again. The store keeps who changed what, when and why.
+//! A [`Store`] keeps values of your own serde types. Each write is signed and on disk when the call returns, with its
+//! writer and reason. The stores of a fleet all take writes while they are partitioned, and converge when they sync:
+//! fields are multi-value registers, and [`Counter`], [`Set`], [`List`], [`Map`] and [`Text`] are CRDTs.
+//!
+//! A [`Space`] adds [transactions](Space::transact) over [`Table`]s and [`Log`]s, a durable [change feed](Space::changes),
+//! and [`Consumer`]s with exactly-once projections. There is no consensus, so no invariant holds across stores.
 //!
 //! ```
 //! use driftless_store::{Error, Store};
@@ -27,12 +30,17 @@
 //! }
 //! ```
 //!
-//! The guide `docs/EMBEDDING.md` says what merges how, what is atomic, what it costs and what can go wrong.
+//! The guide `docs/STORE.md` has the merge rules, limits, costs and failure modes.
 
 /// The program in the README has to compile.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 struct Readme;
+
+/// So do those in the guide.
+#[cfg(all(doctest, feature = "quic"))]
+#[doc = include_str!("../../../docs/STORE.md")]
+struct Guide;
 
 mod error;
 mod history;
@@ -58,6 +66,7 @@ pub use space::cursor::Cursor;
 pub use space::feed::{Changes, Commit, EntryChange};
 pub use space::log::{Log, LogEvent, LogEvents};
 pub use space::receipt::Receipt;
+pub use space::retention::Trimmed;
 pub use space::table::Table;
 pub use space::transaction::{Committed, Transaction};
 pub use store::entry::Version;

@@ -4,6 +4,7 @@ pub(crate) mod identity;
 pub(crate) mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use driftless_core::capability::Capability;
 use driftless_core::event::ChainId;
@@ -19,6 +20,7 @@ use self::identity::{Identity, Spaces, member_name, random, unhex};
 use self::roster::{Roster, Status};
 use crate::Error;
 use crate::home::{Home, Watchers};
+use crate::store::cache::ValueCache;
 use crate::store::{Origin, now_ms};
 use crate::sync::exchange::{Arrived, Exchange, Peer, Turn};
 
@@ -35,6 +37,7 @@ pub(crate) struct Member {
     /// The heads that each peer acknowledged in exchanges of this run that have ended.
     acknowledged: BTreeMap<Author, BTreeMap<(Scope, ChainId), u64>>,
     watchers: Watchers,
+    pub(crate) cache: Arc<ValueCache>,
     /// Compaction failed. The store works on, and tries again after the next start.
     is_compaction_broken: bool,
 }
@@ -50,6 +53,7 @@ impl Member {
         }
         let mut member = Self {
             roster: Roster::read(&replica)?,
+            cache: Arc::new(ValueCache::new(replica.position())),
             replica,
             spaces: identity.spaces.clone(),
             exchanges: BTreeMap::new(),
@@ -229,13 +233,14 @@ impl Member {
 
     /// Commits. `is_awaited` says that an exchange owes its peer an answer, even if nothing has changed.
     fn commit_and_notify(&mut self, is_awaited: bool) -> Result<(), StoreError> {
-        let mut changed = self.replica.commit()?.scopes;
+        let mut changed = self.commit_replica()?;
         let mut has_changed = !changed.is_empty();
         self.notify_exchanges(&changed, is_awaited)?;
         // A new or removed store changes which events count, and so what other documents show.
         while self.replica.outdated() > 0 {
+            self.cache.clear();
             self.replica.execute_outdated()?;
-            let scopes = self.replica.commit()?.scopes;
+            let scopes = self.commit_replica()?;
             self.notify_exchanges(&scopes, false)?;
             changed.extend(scopes);
             has_changed = true;
@@ -244,6 +249,7 @@ impl Member {
             return Ok(());
         }
         if changed.iter().any(Roster::is_in) {
+            self.cache.clear();
             self.roster = Roster::read(&self.replica)?;
         }
         self.watchers.wake();
@@ -254,6 +260,13 @@ impl Member {
             self.is_compaction_broken = true;
         }
         Ok(())
+    }
+
+    /// Commits, and returns the scopes that grew. After a failure, reads must fail too.
+    fn commit_replica(&mut self) -> Result<BTreeSet<Scope>, StoreError> {
+        let committed = self.replica.commit().inspect_err(|_| self.cache.clear())?;
+        self.cache.invalidate(&self.replica);
+        Ok(committed.scopes)
     }
 
     fn notify_exchanges(&mut self, changed: &BTreeSet<Scope>, is_awaited: bool) -> Result<(), StoreError> {

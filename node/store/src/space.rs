@@ -5,6 +5,7 @@ pub(crate) mod cursor;
 pub(crate) mod feed;
 pub(crate) mod log;
 pub(crate) mod receipt;
+pub(crate) mod retention;
 pub(crate) mod table;
 pub(crate) mod transaction;
 

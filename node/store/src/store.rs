@@ -1,5 +1,6 @@
 //! The handle to a store: how it is opened, and how a call reaches the replica.
 
+pub(crate) mod cache;
 pub(crate) mod draft;
 mod entries;
 pub(crate) mod entry;
@@ -25,6 +26,7 @@ use driftless_core::store::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use self::cache::ValueCache;
 pub use self::entries::Group;
 use self::entry::Codec;
 use crate::Error;
@@ -35,6 +37,8 @@ use crate::merged::counter::STORE_CHARS;
 
 /// The namespace of all entries of a store that has a replica of its own.
 pub(crate) const NAMESPACE: &str = "default";
+/// The nominal size of sled's page cache, which takes about three times as much memory.
+const PAGE_CACHE_BYTES: u64 = 8 << 20;
 
 /// A replicated store of entries and logs, with their history.
 ///
@@ -66,6 +70,7 @@ struct Own {
     handle: Option<Handle<Member>>,
     /// Access on the caller's thread.
     direct: Reader<Member>,
+    cache: Arc<ValueCache>,
     /// Number of blocking writes in progress.
     writers: AtomicUsize,
     owner: Mutex<Option<Owner>>,
@@ -143,10 +148,11 @@ impl Store {
 
     fn start(disk: Box<dyn Disk>, mut identity: Identity) -> Result<Self, Error> {
         let member = Member::open(disk, &mut identity)?;
+        let cache = member.cache.clone();
         let (handle, owner) = Handle::spawn("store", move || Ok::<_, Error>(member))?;
         let (thread, direct) = (Box::new(handle.downgrade()), pollster::block_on(handle.reader())?);
         let (name, owner) = (identity.name.clone(), Mutex::new(Some(owner)));
-        let own = Own { handle: Some(handle), direct, writers: AtomicUsize::new(0), owner, identity };
+        let own = Own { handle: Some(handle), direct, cache, writers: AtomicUsize::new(0), owner, identity };
         let readable = own.identity.spaces.as_ref().map(|spaces| spaces.keys().cloned().collect());
         let names = Names { namespace: NAMESPACE.to_owned(), prefix: String::new(), readable };
         Self::new(thread, Some(own), names, name)
@@ -326,7 +332,10 @@ impl Drop for Own {
 
 fn claim(dir: &Path) -> Result<DiskStore, Error> {
     std::fs::create_dir_all(dir).map_err(Error::file(dir))?;
-    Ok(DiskStore::open(&dir.join("store"), DiskOptions::default())?)
+    Ok(DiskStore::open(
+        &dir.join("store"),
+        DiskOptions { cache_bytes: PAGE_CACHE_BYTES, ..DiskOptions::default() },
+    )?)
 }
 
 fn is_empty(disk: &DiskStore) -> Result<bool, StoreError> {

@@ -28,6 +28,7 @@ pub(crate) mod write;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::merged::{counter, text};
@@ -39,11 +40,11 @@ pub(crate) const ROOT: &str = "/spec";
 /// A tag may stand before the object. A list of the program that begins with this string gets another `$`.
 const ONE: &str = "$one";
 
-/// A stored value.
-#[derive(Debug, Clone, PartialEq)]
+/// A stored value. Its serde form is that of the [cache](crate::store::cache), and never reaches a disk or a peer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Node {
     /// Null, a boolean, a number or a string.
-    Scalar(Value),
+    Scalar(#[serde(with = "crate::store::cache::scalar")] Value),
     /// `Some` of a value that is itself null, which JSON cannot tell from `None`.
     Some(Arc<Node>),
     Sequence(Arc<[Node]>),
@@ -53,7 +54,7 @@ pub(crate) enum Node {
 pub(crate) type Children = BTreeMap<String, Node>;
 
 /// The layout or merge rule of an object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// A struct or map in one register.
     Whole,

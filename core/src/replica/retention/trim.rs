@@ -110,6 +110,11 @@ impl Replica {
         self.held().trims.trimmed_through(scope)
     }
 
+    /// Returns the number of the last trim of a scope that has taken effect here, or 0.
+    pub fn trim_epoch(&self, scope: &Scope) -> u64 {
+        self.held().trims.epoch(scope)
+    }
+
     /// Iterates over the scopes for which the authority has announced a trim.
     pub fn trimmed_scopes(&self) -> impl Iterator<Item = &Scope> {
         self.held().trims.scopes()

@@ -360,6 +360,21 @@ impl Batch {
     }
 }
 
+/// Returns the last position that all consumers with a prefix of their ids have read whole, and the name of the slowest.
+pub(super) fn slowest(replica: &Replica, prefix: &str) -> Result<Option<(u64, String)>, Error> {
+    let position = |record: &String| {
+        let id = &record["consumer/".len()..];
+        let name = id.split_once('/').map_or(id, |(_namespace, name)| name).replace('\n', "/");
+        Ok((load(replica, id)?.cursor.read_through(), name))
+    };
+    let positions = replica
+        .local_names(&format!("consumer/{prefix}"))?
+        .iter()
+        .map(position)
+        .collect::<Result<Vec<_>, Error>>();
+    Ok(positions?.into_iter().min())
+}
+
 fn load(replica: &Replica, id: &str) -> Result<Progress, Error> {
     let name = format!("consumer/{id}");
     let progress = replica.local(&name)?.map(|json| serde_json::from_slice(&json)).transpose();

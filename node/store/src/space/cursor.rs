@@ -30,6 +30,8 @@ pub struct Cursor {
     revocations: u64,
     /// Number of events up to here that had no effect.
     skipped: u64,
+    /// A digest of the trims whose loss [`Space::oldest`](crate::Space::oldest) has accepted, until the cursor is past them.
+    trims: u64,
 }
 
 /// Events after a cursor.
@@ -44,7 +46,12 @@ pub(crate) struct Page {
 
 impl Cursor {
     /// The position before the first commit.
-    pub const START: Self = Self { position: 0, appends: 0, check: 0, revocations: 0, skipped: 0 };
+    pub const START: Self = Self { position: 0, appends: 0, check: 0, revocations: 0, skipped: 0, trims: 0 };
+
+    pub(crate) fn oldest(replica: &Replica, scope: &Scope) -> Self {
+        // A store receives each writer's events after that writer's gap, so events may precede the last gap.
+        Self { trims: trims(replica, scope), ..Self::START }
+    }
 
     pub(crate) fn latest(replica: &Replica, scope: &Scope) -> Result<Self, Error> {
         let revocations = revocations(replica, scope);
@@ -53,38 +60,53 @@ impl Cursor {
         while after > 0 && replica.events(scope, after, 1)?.entries.is_empty() {
             (after, span) = (after.saturating_sub(span), span * 2);
         }
-        let mut cursor = Self { revocations, ..Self::START };
+        let mut cursor = Self { revocations, ..Self::oldest(replica, scope) };
         visit(replica, scope, if revocations == 0 { after } else { 0 }, u64::MAX, |row| {
             cursor.pass(replica, &row)
         })?;
-        Ok(cursor)
+        Ok(cursor.past_trims(replica, scope))
     }
 
     /// Reads the next page of a space's scope.
     pub(crate) fn page(mut self, replica: &Replica, scope: &Scope, space: &str) -> Result<Page, Error> {
+        let trimmed_through = replica.trimmed_through(scope);
+        if self.read_through() < trimmed_through && self.trims != trims(replica, scope) {
+            return Err(Error::CursorExpired(space.to_owned()));
+        }
         let at = (self.position > 0).then(|| replica.event_at(scope, self.position)).transpose()?.flatten();
-        if self.position > 0 && at.is_none_or(|row| check(replica, &row) != self.check) {
+        if at.map_or(self.position > trimmed_through, |row| check(replica, &row) != self.check) {
             return Err(Error::CursorUnknown(space.to_owned()));
         }
         let revocations = revocations(replica, scope);
         if std::mem::replace(&mut self.revocations, revocations) != revocations && self.position > 0 {
             let mut void = vec![];
             visit(replica, scope, 0, self.position, |row| {
-                void.extend((!row.effect.is_effective()).then_some(row))
+                void.extend((!row.effect.is_effective() && !row.event.is_snapshot()).then_some(row))
             })?;
             if std::mem::replace(&mut self.skipped, void.len() as u64) != void.len() as u64 {
                 let events = void.into_iter().map(|row| (row, self)).collect();
                 return Ok(Page { events, is_withdrawal: true, next: self, is_last: false });
             }
         }
-        let after = self.position - u64::from(self.appends > 0);
+        let after = self.read_through();
         let read = replica.events(scope, after, PAGE_BYTES)?;
         let mut events = vec![];
         for row in read.entries.into_iter().filter(|row| row.position > after) {
             self.pass(replica, &row);
-            events.extend(row.effect.is_effective().then_some((row, self)));
+            events.extend((row.effect.is_effective() && !row.event.is_snapshot()).then_some((row, self)));
         }
-        Ok(Page { events, is_withdrawal: false, next: self, is_last: read.end })
+        let next = if read.end { self.past_trims(replica, scope) } else { self };
+        Ok(Page { events, is_withdrawal: false, next, is_last: read.end })
+    }
+
+    /// Returns the position of the last event that was read whole.
+    pub(crate) fn read_through(self) -> u64 {
+        self.position - u64::from(self.appends > 0)
+    }
+
+    /// Moves a cursor at the end of the log past the gaps of accepted trims, so that the next trim does not expire it.
+    fn past_trims(self, replica: &Replica, scope: &Scope) -> Self {
+        Self { position: self.position.max(replica.trimmed_through(scope)), trims: 0, ..self }
     }
 
     /// Returns the position after `read` of the `count` appends of this cursor's event.
@@ -93,7 +115,8 @@ impl Cursor {
     }
 
     fn pass(&mut self, replica: &Replica, row: &HistoryEntry) {
-        self.skipped += u64::from(!row.effect.is_effective() && row.position > self.position);
+        self.skipped +=
+            u64::from(!row.effect.is_effective() && !row.event.is_snapshot() && row.position > self.position);
         (self.position, self.appends, self.check) = (row.position, 0, check(replica, row));
     }
 }
@@ -123,6 +146,11 @@ fn check(replica: &Replica, row: &HistoryEntry) -> u64 {
     first_bytes(&row.event.id().0) ^ replica.tag()
 }
 
+/// Returns a digest that changes whenever a trim drops events of the scope here, or 0 if none has.
+fn trims(replica: &Replica, scope: &Scope) -> u64 {
+    replica.trimmed_through(scope) ^ replica.trim_epoch(scope).rotate_right(16)
+}
+
 /// Returns a digest that changes whenever events of the scope may have lost their effect, or 0 if none has.
 fn revocations(replica: &Replica, scope: &Scope) -> u64 {
     let (authority, vector) = (replica.authority(), replica.vector(scope));
@@ -145,8 +173,8 @@ fn first_bytes(bytes: &[u8]) -> u64 {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { position, appends, check, revocations, skipped } = self;
-        write!(f, "{position:x}-{appends:x}-{check:x}-{revocations:x}-{skipped:x}")
+        let Self { position, appends, check, revocations, skipped, trims } = self;
+        write!(f, "{position:x}-{appends:x}-{check:x}-{revocations:x}-{skipped:x}-{trims:x}")
     }
 }
 
@@ -155,10 +183,12 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let parts: Option<Vec<u64>> =
-            text.splitn(6, '-').map(|part| u64::from_str_radix(part, 16).ok()).collect();
+            text.splitn(7, '-').map(|part| u64::from_str_radix(part, 16).ok()).collect();
         match parts.as_deref() {
-            Some(&[position, appends, check, revocations, skipped]) if position > 0 || appends == 0 => {
-                Ok(Self { position, appends, check, revocations, skipped })
+            Some(&[position, appends, check, revocations, skipped, trims])
+                if position > 0 || appends == 0 =>
+            {
+                Ok(Self { position, appends, check, revocations, skipped, trims })
             }
             _ => Err(Error::Parse { text: text.chars().take(80).collect(), expected: "cursor" }),
         }

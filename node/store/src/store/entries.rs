@@ -78,8 +78,7 @@ impl Store {
 
     /// Returns the value of an entry, or `None` if there is none.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
-        let document = self.names().document(key)?;
-        self.value(&self.read(move |home| Entry::load(home.replica(), document))??)
+        block_on(self.get_in(Mode::Blocking, self.names().document(key)?))
     }
 
     /// Returns the entries whose keys begin with a prefix, by key, as of one moment.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use driftless_core::document::{DocumentState, Stamp};
 use driftless_core::ids::EventId;
 use driftless_core::name::Document;
-use driftless_core::replica::{HistoryEntry, PastError, Replica, StoredEntry};
+use driftless_core::replica::{HistoryEntry, PastError, Replica, StoredEntry, state_from};
 use serde::de::DeserializeOwned;
 
 use crate::home::Names;
@@ -97,7 +97,11 @@ impl Codec {
     }
 
     pub(crate) fn location(&self, entry: &Entry) -> Location {
-        self.fleet.child(entry.document.name()).child(entry.state.incarnation().to_be_bytes())
+        self.location_of(&entry.document, entry.state.incarnation())
+    }
+
+    pub(crate) fn location_of(&self, document: &Document, incarnation: u32) -> Location {
+        self.fleet.child(document.name()).child(incarnation.to_be_bytes())
     }
 
     pub(crate) fn ignored(&self) -> RwLockReadGuard<'_, IgnoredFields> {
@@ -190,12 +194,14 @@ pub(crate) fn sides(
 pub(crate) fn state_after(history: &[HistoryEntry], events: &[EventId]) -> Result<DocumentState, PastError> {
     let mut wanted = BTreeSet::from_iter(events.iter().copied());
     // The history is in causal order, so each event is met before its dependencies.
-    let ancestors = history.iter().rev().filter(|row| {
-        let is_wanted = wanted.remove(&row.event.id());
-        wanted.extend(row.event.header().dependencies.iter().filter(|_| is_wanted));
-        is_wanted
-    });
-    Ok(DocumentState::rebuild(ancestors.map(|row| (&*row.event, row.effect)))?)
+    for row in history.iter().rev() {
+        if wanted.contains(&row.event.id()) {
+            wanted.extend(&row.event.header().dependencies);
+        }
+    }
+    Ok(state_from(history, &|row| wanted.contains(&row.event.id()))?
+        .map(|past| past.state)
+        .unwrap_or_default())
 }
 
 fn with_merged_types(side: Node, merged: Option<&Node>) -> Node {

@@ -37,7 +37,7 @@ impl Store {
             let granted = granted.entry((*space).to_owned()).or_insert(*access);
             *granted = (*access).max(*granted);
         }
-        self.require(Capability::Transactions)?;
+        self.require(Capability::SpaceRights)?;
         self.enrol(name, Some(granted))
     }
 

@@ -4,7 +4,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Mode;
-use super::entry::Entry;
 use crate::{Conflict, Error, Group, Revision, Side, Store};
 
 /// The calls of a [`Store`] as futures, which run on any runtime and block no thread.
@@ -58,8 +57,7 @@ impl Tasks {
 
     /// See [`Store::get`].
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
-        let document = self.0.names().document(key)?;
-        self.0.value(&self.0.read_in(Mode::Async, move |home| Entry::load(home.replica(), document)).await?)
+        self.0.get_in(Mode::Async, self.0.names().document(key)?).await
     }
 
     /// See [`Store::list`].

@@ -52,7 +52,7 @@ impl EntryRecord {
         }
         let labels = if self.state.is_live() { labels(&self.state) } else { BTreeMap::new() };
         let mut terms: Vec<Term> = labels.iter().map(|(key, value)| Term::label(key, value)).collect();
-        terms.extend((!self.state.conflicts().is_empty()).then_some(Term::CONFLICT));
+        terms.extend(self.state.is_contested().then_some(Term::CONFLICT));
         terms.sort_unstable();
         terms
     }

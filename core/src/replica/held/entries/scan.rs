@@ -166,7 +166,7 @@ impl Held {
         namespace: Option<&str>,
         prefix: &str,
     ) -> Result<Vec<Document>, StoreError> {
-        self.look_up(Term::CONFLICT, namespace, prefix, &|record| !record.state.conflicts().is_empty())
+        self.look_up(Term::CONFLICT, namespace, prefix, &|record| record.state.is_contested())
     }
 
     /// Returns the entries that match, among those that the index lists under a term and the dirty ones.

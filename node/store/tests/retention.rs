@@ -1,0 +1,147 @@
+//! Trimming a space: what stays, what readers of the history see, and stores that were away.
+#![allow(clippy::unwrap_used, missing_docs)]
+
+#[path = "support/fleet.rs"]
+mod fleet;
+
+use std::time::{Duration, SystemTime};
+
+use automerge::{Automerge, ReadDoc as _};
+use driftless_store::{Access, Consumer, Counter, Cursor, Error, Store};
+
+const ALL: Duration = Duration::ZERO;
+
+fn sell(store: &Store, cents: i64) {
+    let shop = store.space("shop");
+    let (stock, sales) = (shop.table::<Counter>("stock"), shop.log::<i64>("sales"));
+    shop.transact("sale", |tx| {
+        tx.upsert(&stock, "milk", |count| count.add(-1)).and(tx.append(&sales, &cents))
+    })
+    .unwrap();
+}
+
+fn milk(store: &Store) -> Option<i64> {
+    store.get::<Counter>("shop/stock/milk").unwrap().map(|count| count.value())
+}
+
+fn sales(store: &Store, from: Cursor) -> Result<Vec<i64>, Error> {
+    store.space("shop").log::<i64>("sales").read(from).map(|sale| Ok(sale?.value)).collect()
+}
+
+fn turnover(store: &Store) -> Consumer<i64, i64> {
+    store.space("shop").log("sales").consumer("turnover")
+}
+
+fn catch_up(store: &Store) -> Result<Option<i64>, Error> {
+    turnover(store).catch_up(|sums, sale| sums.upsert("all", |sum| *sum += sale.value))?;
+    turnover(store).get("all")
+}
+
+#[test]
+fn an_absent_store_keeps_its_writes_and_resurrects_nothing() {
+    let (_dir, office, till) = fleet::pair();
+    office.put("shop/prices/tea", &199, "").unwrap();
+    sell(&office, 1);
+    office.sync(&till).unwrap();
+    sell(&office, 2);
+    office.delete("shop/prices/tea", "discontinued").unwrap();
+    assert_eq!(office.space("shop").trim(ALL).unwrap().writes, 6);
+    sell(&till, 4);
+    till.put("shop/prices/tea", &249, "").unwrap();
+    fleet::sync_over_thin_link(&office, &till);
+    for store in [&office, &till] {
+        assert_eq!((milk(store), store.get::<i64>("shop/prices/tea").unwrap()), (Some(-3), None));
+        assert_eq!(sales(store, store.space("shop").oldest().unwrap()).unwrap(), [4]);
+    }
+}
+
+#[test]
+fn a_cursor_behind_the_trim_expires_and_one_at_it_goes_on() {
+    let (dir, office, till) = fleet::pair();
+    sell(&office, 1);
+    office.sync(&till).unwrap();
+    let behind = [&office, &till].map(|store| store.space("shop").latest().unwrap());
+    sell(&office, 2);
+    let current = office.space("shop").latest().unwrap();
+    office.space("shop").trim(ALL).unwrap();
+    sell(&office, 4);
+    office.sync(&till).unwrap();
+    let new = office.replica(dir.path().join("new")).unwrap();
+    for (store, cursor) in [(&office, behind[0]), (&till, behind[1]), (&new, Cursor::START)] {
+        assert!(matches!(sales(store, cursor), Err(Error::CursorExpired(_))));
+        let oldest = store.space("shop").oldest().unwrap().to_string().parse().unwrap();
+        assert_eq!(sales(store, oldest).unwrap(), [4]);
+        assert_eq!(
+            store.space("shop").changes(oldest).map(|commit| commit.unwrap().reason).collect::<Vec<_>>(),
+            ["sale"]
+        );
+    }
+    assert_eq!(sales(&office, current).unwrap(), [4]);
+
+    let accepted = office.space("shop").oldest().unwrap();
+    office.space("shop").trim(ALL).unwrap();
+    assert!(matches!(sales(&office, accepted), Err(Error::CursorExpired(_))));
+}
+
+#[test]
+fn a_trim_waits_for_local_consumers_and_spares_current_ones_elsewhere() {
+    let (_dir, office, till) = fleet::pair();
+    sell(&office, 1);
+    assert_eq!(catch_up(&office).unwrap(), Some(1));
+    sell(&office, 2);
+    office.sync(&till).unwrap();
+    assert_eq!(catch_up(&till).unwrap(), Some(3));
+    let trimmed = office.space("shop").trim(ALL).unwrap();
+    assert_eq!((trimmed.writes, trimmed.held_back_by.as_deref()), (2, Some("shop/sales/turnover")));
+    for (cents, sum) in [(4, 7), (8, 15)] {
+        sell(&till, cents);
+        office.sync(&till).unwrap();
+        assert_eq!([catch_up(&office).unwrap(), catch_up(&till).unwrap()], [Some(sum); 2]);
+        assert_eq!(office.space("shop").trim(ALL).unwrap().held_back_by, None);
+    }
+}
+
+#[test]
+fn history_and_export_begin_at_the_trim() {
+    let store = Store::in_memory("office").unwrap();
+    store.put("shop/stock/milk", &Counter::new(10), "delivery").unwrap();
+    sell(&store, 1);
+    assert_eq!(store.space("shop").trim(Duration::from_secs(3_600)).unwrap().writes, 0);
+    store.space("shop").trim(ALL).unwrap();
+    assert_eq!(store.space("shop").trim(ALL).unwrap().writes, 0);
+    sell(&store, 2);
+    let history = store.history("shop/stock/milk").unwrap();
+    let shown: Vec<_> =
+        history.iter().map(|it| (it.reason.as_str(), it.changes[0].1.clone().unwrap())).collect();
+    assert_eq!(shown, [("history trimmed", 9.into()), ("sale", 8.into())]);
+    assert!(matches!(
+        store.get_at::<Counter>("shop/stock/milk", SystemTime::UNIX_EPOCH),
+        Err(Error::Past(_))
+    ));
+    let exported = Automerge::load(&store.export_automerge("shop/stock/milk").unwrap()).unwrap();
+    assert_eq!(exported.get(automerge::ROOT, "value").unwrap().unwrap().0.as_i64(), Some(8));
+    assert_eq!(exported.get_changes(&[]).len(), 2);
+}
+
+#[test]
+fn conflicts_outlast_a_trim_and_reach_a_limited_device() {
+    let (dir, office, till) = fleet::pair();
+    for (store, cents) in [(&office, 199), (&till, 249)] {
+        store.put("shop/prices/tea", &cents, "").unwrap();
+    }
+    office.sync(&till).unwrap();
+    let invitation = office.invite_to("label", &[("shop", Access::Read)]).unwrap();
+    let label = Store::join(dir.path().join("label"), &invitation).unwrap();
+    office.sync(&label).unwrap();
+    let before = office.conflicts("").unwrap();
+    assert!(matches!(till.space("shop").trim(ALL), Err(Error::NotTheFirst)));
+    pollster::block_on(office.space("shop").trim_async(ALL)).unwrap();
+    for store in [&till, &label] {
+        office.sync(store).unwrap();
+        assert_eq!((store.conflicts("").unwrap(), before.len()), (before.clone(), 1));
+        assert_eq!(store.history("shop/prices/tea").unwrap().len(), 1);
+    }
+    till.settle(&before[0], &before[0].others[0], "").unwrap();
+    till.sync(&label).unwrap();
+    assert_eq!(label.get("shop/prices/tea").unwrap(), before[0].others[0].value);
+}
