@@ -17,7 +17,7 @@ use std::sync::Arc;
 use driftless_core::capability::{Capabilities, Capability};
 use driftless_core::event::version_vector::Vector;
 use driftless_core::log::Earlier;
-use driftless_core::name::Scope;
+use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::Replica;
 use driftless_core::store::StoreError;
 
@@ -209,7 +209,9 @@ impl Exchange {
             session.scopes.turn_to(scope, Stage::Expected(tag(scope)));
             return Ok(());
         }
-        if ours.events > theirs.events && self.send_rest(session, scope, theirs, replica)? {
+        // No watermark covers entries, so only a vector tells a site's node when it has caught up on them.
+        let needs_vector = !session.is_hub() && matches!(scope.kind(), ScopeKind::Entries { .. });
+        if ours.events > theirs.events && !needs_vector && self.send_rest(session, scope, theirs, replica)? {
             session.answer_covered(scope, node);
             return Ok(());
         }

@@ -89,6 +89,20 @@ impl Engine {
         })
     }
 
+    /// Returns whether this site's node has all events of a scope of entries that a connected hub had at the comparison.
+    ///
+    /// A hub of an older release may send its backlog without a vector, so that this is `true` before the backlog ends.
+    pub fn has_caught_up_on_entries(&self, scope: &Scope, replica: &Replica) -> bool {
+        let is_stored = |known: &Known| {
+            known.acked.iter().all(|(chain, head)| replica.has_reached(scope, &chain, head.last_place()))
+        };
+        self.sessions.hubs().any(|session| {
+            session.is_compared(scope)
+                && session.has_compared(scope, &self.node)
+                && session.scopes.known_of(scope).is_none_or(is_stored)
+        })
+    }
+
     /// Returns whether the peer of a session has acknowledged a chain of a scope up to `seq`, which this node holds.
     ///
     /// An acceptor learns that nothing differs only from the dialler's silence. `has_peer_compared` says that the
