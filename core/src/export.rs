@@ -33,7 +33,7 @@ pub enum ExportError {
     NotAnObject,
     /// The events do not give a state. The states visited so far are valid.
     #[error("the history cannot be replayed")]
-    Replay(#[from] RebuildError),
+    Replay(#[source] Box<RebuildError>),
 }
 
 /// An Automerge file under construction, with one change for each write.

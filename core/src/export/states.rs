@@ -118,5 +118,6 @@ fn is_checkpoint(entry: &HistoryEntry) -> bool {
 fn rebuild<'a>(events: impl IntoIterator<Item = &'a HistoryEntry>) -> Result<DocumentState, ExportError> {
     let mut events = events.into_iter().map(|entry| (&*entry.event, entry.effect)).peekable();
     let is_entry = events.peek().is_some_and(|(event, _)| event.header().document.kind() == Kind::Entry);
-    Ok(DocumentState::rebuild_from(if is_entry { Past::Trimmed } else { Past::Closed }, events)?)
+    let past = if is_entry { Past::Trimmed } else { Past::Closed };
+    DocumentState::rebuild_from(past, events).map_err(|error| ExportError::Replay(Box::new(error)))
 }
