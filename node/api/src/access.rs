@@ -60,7 +60,7 @@ impl Rule {
             let same = wanted.by_ref().all(|want| {
                 parts.next().is_some_and(|part| part == want || (want.starts_with('{') && !part.is_empty()))
             });
-            same && parts.next().is_none()
+            same && (parts.next().is_none() || has_wildcard(rule.path))
         };
         let found = crate::rules().iter().filter(|rule| rule.method == *method).filter(leads);
         // A literal path takes precedence over one with parameters.
@@ -115,9 +115,10 @@ impl Routes {
         handler: impl Handler<T, Api>,
     ) -> Self {
         let filter = MethodFilter::try_from(method.clone()).expect("routes have methods of HTTP");
-        let with_slash = format!("{path}/");
-        self.router = self.router.route(path, on(filter, handler.clone()));
-        self.router = self.router.route(&with_slash, on(filter, handler));
+        if !has_wildcard(path) {
+            self.router = self.router.route(&format!("{path}/"), on(filter, handler.clone()));
+        }
+        self.router = self.router.route(path, on(filter, handler));
         self.rules.push(Rule { method, path, needs });
         self
     }
@@ -127,6 +128,11 @@ impl Routes {
         self.router = self.router.route(path, MethodRouter::new().fallback(handler));
         self
     }
+}
+
+/// Returns whether the last parameter of a route takes the rest of the path, slashes included.
+fn has_wildcard(path: &str) -> bool {
+    path.contains("{*")
 }
 
 /// Refuses a caller who may not read a document.

@@ -64,6 +64,7 @@ pub use kubernetes::kinds::{SERVED, Served};
 pub use kubernetes::openapi::schemas;
 pub use kubernetes::resource_version::is_same_log;
 pub use operations::bundle::{IDENTITY_PREFIX, KEPT_RECORDS, RECORD_PREFIX, check_maker};
+pub use operations::entries::messages as entries;
 pub use operations::people::PeopleOperation;
 pub use propagation::progress::RECENT_MAX;
 pub use propagation::trace::ChangeName;
@@ -179,6 +180,18 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the node's blobs. By default, it has none.
     fn content(&self) -> Option<&Content> {
         None
+    }
+
+    /// Returns the store with a site's entries. By default, there is none.
+    ///
+    /// An edge refuses until it has caught up with a hub for the first time, unless `allow_incomplete` is set.
+    fn site_store<'a>(
+        &'a self,
+        _namespace: &'a str,
+        _site: &'a str,
+        _allow_incomplete: bool,
+    ) -> Pending<'a, Result<driftless_store::Store, StatusError>> {
+        Box::pin(std::future::ready(Err(StatusError::unavailable("this node serves no entries"))))
     }
 
     /// Returns the deliveries of an event to other hubs, and to the nodes of one site or of all.

@@ -3,6 +3,7 @@
 pub(crate) mod bundle;
 pub(crate) mod content;
 pub(crate) mod digest;
+pub(crate) mod entries;
 pub(crate) mod people;
 pub(crate) mod registry;
 pub(crate) mod status;

@@ -1,6 +1,7 @@
 //! The node's implementation of the API's backend.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use driftless_api::http::server::Holder;
 use driftless_api::{
@@ -15,15 +16,22 @@ use driftless_fleet::hub_answers::{Deliveries, HubName, Told};
 use driftless_fleet::{clock, own_revocation};
 use driftless_identity::caller::Local;
 use driftless_identity::{AccessError, NodeIdentity, PeerIdentity};
+use driftless_store::Store;
 use driftless_sync::bundle::{Holdings, Record};
 use driftless_sync::proto::{CutTarget, EventPlace, PeerInfo, SiteReach};
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::Runtime;
 use super::status::lag;
 use super::status::own::hub_links;
 use crate::links::deliveries;
+
+/// Longest wait of a request for an edge's enrolment, and for its first catch-up on entries.
+const ENTRIES_WITHIN: Duration = Duration::from_secs(5);
+/// Interval at which such a request checks for the catch-up.
+const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 
 impl Backend for Runtime {
     fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>> {
@@ -168,6 +176,25 @@ impl Backend for Runtime {
         Some(self.content())
     }
 
+    fn site_store<'a>(
+        &'a self,
+        namespace: &'a str,
+        site: &'a str,
+        allow_incomplete: bool,
+    ) -> Pending<'a, Result<Store, StatusError>> {
+        Box::pin(async move {
+            let store = timeout(ENTRIES_WITHIN, self.store(namespace, site)).await;
+            let store = store.map_err(|_| {
+                StatusError::unavailable("this edge waits for a hub to confirm its enrolment")
+            })?;
+            let store = store.map_err(|error| StatusError::unavailable(error.to_string()))?;
+            if !allow_incomplete {
+                self.wait_for_entries().await?;
+            }
+            Ok(store)
+        })
+    }
+
     fn active(&self) -> Option<watch::Receiver<Option<Arc<Value>>>> {
         self.active()
     }
@@ -176,6 +203,22 @@ impl Backend for Runtime {
 impl Runtime {
     fn hub_name(&self) -> HubName {
         HubName { name: self.identity().display_name(), region: self.region() }
+    }
+
+    /// Waits until this node has caught up on its site's entries at least once.
+    async fn wait_for_entries(&self) -> Result<(), StatusError> {
+        let caught_up = async {
+            // A node that stops fails the request at its next step.
+            while !self.owner.read_async(|node| node.entries.has_caught_up()).await.unwrap_or(true) {
+                sleep(CATCH_UP_POLL).await;
+            }
+        };
+        timeout(ENTRIES_WITHIN, caught_up).await.map_err(|_| {
+            StatusError::unavailable(
+                "this edge has not yet received its site's entries from a hub: try again when it is connected, or \
+                 accept what it has with allowIncomplete=true (--allow-incomplete)",
+            )
+        })
     }
 
     /// Refuses to sign for others with a revoked key.

@@ -1,27 +1,32 @@
 //! Entries: what programs beside a node keep in the fleet, in a [`Store`](driftless_store::Store).
 //!
 //! The entries of a site's programs are in one scope of the site's own. Hubs hold it, and those nodes of the site whose
-//! programs have asked for it.
+//! programs have asked for it, in this run or an earlier one.
 //!
 //! Nodes of release 0.1.0 end each session in which an entry occurs. So while a hub of the fleet lacks the capability
 //! `entries`, this node neither writes entries nor asks for them.
 
 use driftless_core::capability::Capability;
-use driftless_core::name::Scope;
+use driftless_core::name::{Document, Kind, Scope, ScopeKind};
 use driftless_core::store::StoreError;
 use driftless_fleet::held::Held;
 use driftless_fleet::hubs;
-use driftless_fleet::hubs::capabilities::{lacking, other_hubs};
+use driftless_fleet::hubs::capabilities::{NodeVersion, lacking, other_hubs};
 use driftless_store::{Error, Watchers};
-use driftless_sync::proto::{Interest, PeerKind};
+use driftless_sync::proto::{Engine, Interest, PeerKind};
+
+/// The local record that exists once this edge has caught up on its site's entries for the first time.
+const CAUGHT_UP_RECORD: &str = "entries-caught-up";
 
 /// What a node has to do with entries.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     /// Scope of the node's own site. `None` at a hub, which wants all scopes.
     own: Option<Scope>,
-    /// Whether a program has asked for them in this run.
+    /// Whether a program has asked for them in this run, or the replica shows that one did earlier.
     is_asked_for: bool,
+    /// Whether [`CAUGHT_UP_RECORD`] exists.
+    has_caught_up: bool,
     hubs: Hubs,
     pub(crate) watchers: Watchers,
 }
@@ -50,6 +55,36 @@ impl Entries {
         self.is_asked_for = true;
     }
 
+    /// Asks for the entries again if an earlier run did, because the edge now serves them without waiting for a hub.
+    pub(crate) fn resume(&mut self, replica: &Held) -> Result<(), StoreError> {
+        let Some(own) = &self.own else { return Ok(()) };
+        self.has_caught_up = replica.local(CAUGHT_UP_RECORD)?.is_some();
+        self.is_asked_for = self.has_caught_up || replica.vector(own).events() > 0;
+        Ok(())
+    }
+
+    /// Returns whether this is an edge that replicates its site's entries.
+    pub(crate) fn is_replicating(&self) -> bool {
+        self.own.is_some() && self.is_asked_for
+    }
+
+    /// Returns whether this node is a hub, or has at some time received all entries that a hub had for its site.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.own.is_none() || self.has_caught_up
+    }
+
+    /// Records durably that this edge has caught up, if it just has. All merged events must be committed.
+    pub(crate) fn record_catch_up(&mut self, engine: &Engine, replica: &mut Held) -> Result<(), StoreError> {
+        let Some(own) = self.own.as_ref().filter(|_| self.is_asked_for && !self.has_caught_up) else {
+            return Ok(());
+        };
+        if replica.no_room().is_none() && engine.has_caught_up_on_entries(own, replica) {
+            replica.set_local(CAUGHT_UP_RECORD, Some(vec![1]))?;
+            self.has_caught_up = true;
+        }
+        Ok(())
+    }
+
     /// Reads again what the hubs know. Returns whether that has changed.
     pub(crate) fn look(&mut self, replica: &Held) -> Result<bool, StoreError> {
         let hubs = Hubs::of(replica)?;
@@ -64,6 +99,25 @@ impl Entries {
         } else if self.is_asked_for {
             scopes.insert(own.clone());
         }
+    }
+
+    /// Returns the names of the other hubs, and at an edge of the site's nodes, that lack a capability.
+    pub(crate) fn lacking(&self, replica: &Held, capability: Capability) -> Result<Vec<String>, StoreError> {
+        let mut nodes = other_hubs(replica)?;
+        if let Some(ScopeKind::Entries { namespace, collection: site }) = self.own.as_ref().map(Scope::kind)
+            && let Ok(status) = Document::new(Kind::SiteStatus, namespace, site)
+            && let Some(status) = replica.get(&status)?
+        {
+            // A site's only node has the site's name. It is this node, whose report may predate its upgrade.
+            nodes.extend(
+                NodeVersion::of_site(site, &status.resource["status"]).filter(|node| node.name != site),
+            );
+        }
+        Ok(lacking(nodes, capability)
+            .into_iter()
+            .flat_map(|older| older.nodes)
+            .map(|node| node.name)
+            .collect())
     }
 
     /// Returns why a program cannot write entries now.

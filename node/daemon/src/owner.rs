@@ -9,10 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use driftless_core::capability::Capability;
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_core::owner::Commit;
-use driftless_core::replica::{ClosingPolicy, Replica, SCRUB_STEP_BYTES, WriteError};
+use driftless_core::replica::{ClosingPolicy, CommitId, Replica, SCRUB_STEP_BYTES, WriteError};
 use driftless_core::store::StoreError;
 use driftless_fleet::clock::now_ms;
 use driftless_fleet::held::Held;
@@ -62,7 +63,7 @@ pub struct Node {
     required: BTreeSet<Scope>,
     /// The replica's number of confirmations at the last commit.
     confirmations: u64,
-    entries: Entries,
+    pub(crate) entries: Entries,
     /// Whether this is a hub whose own key was revoked.
     is_revoked: bool,
     pub(crate) rewrites: Rewrites,
@@ -107,6 +108,8 @@ impl Node {
             is_revoked: false,
             replica,
         };
+        let resumed = node.entries.resume(&node.replica);
+        node.note(resumed);
         node.look_at_hubs();
         node
     }
@@ -470,6 +473,7 @@ impl Commit for Node {
             self.handle(Input::Committed { changed: committed.scopes.into_iter().collect() });
         }
         self.dispatch();
+        self.entries.record_catch_up(&self.engine, &mut self.replica)?;
         let has_news = self.positions.send_if_modified(|position| {
             std::mem::replace(position, committed.position) != committed.position || has_confirmed
         });
@@ -501,6 +505,16 @@ impl Home for Node {
 
     fn watchers(&mut self) -> &mut Watchers {
         &mut self.entries.watchers
+    }
+
+    fn acknowledged_by(&self, commit: &CommitId) -> Vec<String> {
+        let peers = self.engine.acknowledged_by((&commit.scope, &commit.chain, commit.seq));
+        peers.map(|peer| peer.kind.to_string()).collect()
+    }
+
+    fn lacking(&self, capability: Capability) -> Vec<String> {
+        let lacking = self.entries.lacking(&self.replica, capability);
+        lacking.unwrap_or_else(|error| vec![format!("a node whose status is unreadable ({error})")])
     }
 
     fn prepare(&mut self) -> Result<(), Error> {

@@ -1,7 +1,8 @@
 //! Shared state of a daemon's tasks: the owner's handle, the identity, and the sockets' addresses.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use driftless_api::{ClusterLine, Metric};
@@ -70,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) healed: watch::Sender<()>,
     /// Metrics of the store's maintenance, as of its last round.
     pub(crate) metrics: RwLock<Vec<Metric>>,
+    /// The store of each site that was requested, by namespace and site.
+    pub(crate) stores: Mutex<BTreeMap<(String, String), Store>>,
 }
 
 impl Runtime {
@@ -85,13 +88,20 @@ impl Runtime {
     /// Returns the store in which the programs of a site keep entries.
     ///
     /// A hub offers that of any site, and an edge that of its own. A node that has just joined waits until a hub has
-    /// told it of its enrolment.
+    /// told it of its enrolment. All calls for a site return handles to one store, because each further store would add
+    /// a writer to the counters that it changes.
     pub async fn store(&self, namespace: &str, site: &str) -> Result<Store, Error> {
+        let stores = || self.shared.stores.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (namespace.to_owned(), site.to_owned());
+        if let Some(store) = stores().get(&key) {
+            return Ok(store.clone());
+        }
         let mut positions = self.positions();
         while !self.owner.write_async(Node::ask_for_entries).await? {
             positions.changed().await.map_err(|_| Error::Closed)?;
         }
-        Store::at(&self.owner, namespace, site, &self.identity().principal().to_string())
+        let store = Store::at(&self.owner, namespace, site, &self.identity().principal().to_string())?;
+        Ok(stores().entry(key).or_insert(store).clone())
     }
 
     /// Returns the node's blobs, and how much it holds of each release.

@@ -507,6 +507,7 @@ impl Start {
             ping_every: self.ping_every,
             api,
             api_tls,
+            stores: Default::default(),
             positions,
             active: self.active,
             cluster: self.cluster,

@@ -14,7 +14,7 @@ use super::commands::operations::{
     bundle, compact, completion, fsck, import, migrate_store, peers, snapshot, version,
 };
 use super::commands::resources::{apply, create, delete, describe, diff, edit, explain, get, label, patch};
-use super::commands::{catalog, registry};
+use super::commands::{catalog, entries, registry};
 use super::demo;
 
 /// State for fleets of hubs and edges: each node serves reads and writes, also while it is cut off
@@ -83,6 +83,8 @@ pub enum Command {
     Catalog(catalog::Catalog),
     #[command(subcommand)]
     Registry(registry::Registry),
+    #[command(subcommand)]
+    Entries(entries::Entries),
     Ui(ui::Ui),
     Status(status::Status),
     Peers(peers::Peers),

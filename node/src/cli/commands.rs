@@ -3,6 +3,7 @@
 pub(super) mod access;
 pub(super) mod catalog;
 pub(super) mod daemon;
+pub(super) mod entries;
 pub(super) mod fleet;
 pub(super) mod history;
 pub(super) mod operations;
@@ -82,6 +83,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Rollout(command) => done(command.run(&session()?).await),
         Command::Drift(command) => done(command.run(&session()?).await),
         Command::Catalog(command) => done(command.run(&session()?).await),
+        Command::Entries(command) => done(command.run(&global).await),
         Command::Registry(command) => done(command.run(&global).await),
         Command::Ui(command) => done(command.run(&session()?).await),
         Command::Status(command) => done(command.run(&session()?).await),

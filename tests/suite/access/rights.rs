@@ -309,6 +309,10 @@ fn example(route: &Route, node: &str, event: &str) -> Example {
         ("{namespace}", "acme"),
         ("{event}", event),
         ("{id}", &id),
+        ("{site}", "store-01"),
+        ("{space}", "shop"),
+        ("{log}", "sales"),
+        ("{*key}", "shop/stock/milk"),
         ("{file}", "main.js"),
         ("{digest}", &format!("sha256:{id}{id}")),
     ];

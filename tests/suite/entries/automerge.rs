@@ -60,6 +60,25 @@ fn javascript_shows_the_values_and_the_history_of_an_exported_resource() {
     assert!(!file.exists());
 }
 
+#[test]
+#[ignore = "second tier: needs Node.js and the npm package of Automerge"]
+fn javascript_shows_the_values_and_the_history_of_an_exported_entry() {
+    let mut fleet = Fleet::new();
+    fleet.edge("hub-eu", "store-01");
+    let milk = "shop/stock/milk";
+    for (value, reason) in
+        [(r#"{"name": "Milk", "count": 5}"#, "new"), (r#"{"name": "Oat milk", "count": 4}"#, "renamed")]
+    {
+        fleet.cli("store-01", &["entries", "put", "store-01", milk, value, "--reason", reason]).ok();
+    }
+    let file = fleet.path("milk.automerge");
+    fleet.cli("store-01", &["entries", "get", "store-01", milk, "--automerge", file.to_str().unwrap()]).ok();
+    let Some(opened) = open(&file) else { return };
+    assert_eq!(opened["value"], json!({"value": {"name": "Oat milk", "count": 4}}));
+    assert_eq!(opened["history"][0]["value"], json!({"value": {"name": "Milk", "count": 5}}));
+    assert_eq!(opened["history"][1]["message"], "ns/default/site/store-01/operator/admin: renamed");
+}
+
 /// Returns the `value` and the `history` that JavaScript reads from a file, or `None` without the package.
 fn open(file: &Path) -> Option<Value> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));

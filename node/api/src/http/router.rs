@@ -11,7 +11,7 @@ use crate::fleet::{listing, pulse, rollouts, site_details};
 use crate::history::{self, audit, blame, changes, conflicts, revert};
 use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
-use crate::operations::{self, bundle, content, digest, people, status, tokens, verify};
+use crate::operations::{self, bundle, content, digest, entries, people, status, tokens, verify};
 use crate::propagation::{progress, trace};
 use crate::resolution::{active, cluster, impact, render, resolve, spread, why};
 
@@ -22,10 +22,26 @@ const OF_NAMESPACE: &str = "/apis/driftless.dev/v1/namespaces/{namespace}/{plura
 const ONE_OF_NAMESPACE: &str = "/apis/driftless.dev/v1/namespaces/{namespace}/{plural}/{name}";
 const NAMESPACES: &str = "/api/v1/namespaces";
 const NAMESPACE: &str = "/api/v1/namespaces/{name}";
+const ENTRY: &str = "/v1/entries/{namespace}/{site}/{*key}";
+const LOG: &str = "/v1/logs/{namespace}/{site}/{space}/{log}";
 
 /// Returns every route.
 pub(crate) fn routes() -> Routes {
-    of_page(changing(reading(kubernetes(Routes::default()))))
+    of_page(of_entries(changing(reading(kubernetes(Routes::default())))))
+}
+
+/// Adds the routes for a site's entries, logs and change feed.
+fn of_entries(routes: Routes) -> Routes {
+    routes
+        .get("/v1/entries/{namespace}/{site}", There(Read), entries::reads::list)
+        .get(ENTRY, There(Read), entries::reads::get)
+        .add(Method::PUT, ENTRY, There(Write), entries::writes::put)
+        .add(Method::PATCH, ENTRY, There(Write), entries::writes::patch)
+        .add(Method::DELETE, ENTRY, There(Write), entries::writes::delete)
+        .get(LOG, There(Read), entries::feeds::log)
+        .post(LOG, There(Write), entries::writes::append)
+        .get("/v1/feed/{namespace}/{site}/{space}", There(Read), entries::feeds::commits)
+        .post("/v1/transactions/{namespace}/{site}", There(Write), entries::writes::transact)
 }
 
 /// Adds the page for operators, and the routes that exist for it.

@@ -180,6 +180,16 @@ impl StatusError {
         Self::new(StatusCode::GONE, "Expired", why)
     }
 
+    /// 412: an entry is not at the version that the client expects.
+    pub(crate) fn precondition_failed(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", message)
+    }
+
+    /// 409: the request conflicts with the state of an entry or of the fleet.
+    pub(crate) fn conflicting(reason: &'static str, message: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, reason, message)
+    }
+
     /// The resource violates its schema.
     pub fn invalid(named: Named<'_>, causes: Vec<Cause>) -> Self {
         let said: Vec<String> =

@@ -7,7 +7,8 @@
 //! An edge with an uplink in another region tries its own region from time to time. It ends the old session
 //! only once the new one is live. If the operator gave addresses of hubs, the first one counts as home.
 //!
-//! While another node of the site with a smaller key has an uplink, this node has none.
+//! While another node of the site with a smaller key has an uplink, this node has none, unless it replicates the site's
+//! entries, which the other node may not.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -431,7 +432,9 @@ impl Runtime {
     }
 
     async fn has_uplink_elsewhere(&self) -> bool {
-        self.owner.read_async(|node| node.engine.uplink_elsewhere()).await.unwrap_or_default()
+        let is_elsewhere =
+            self.owner.read_async(|node| node.engine.uplink_elsewhere() && !node.entries.is_replicating());
+        is_elsewhere.await.unwrap_or_default()
     }
 
     /// Reads the known hubs from the fleet's documents and the node's identity. If the store fails, there are
