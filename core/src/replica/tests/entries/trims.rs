@@ -88,6 +88,23 @@ fn an_offline_store_keeps_its_writes_and_resurrects_nothing() {
 }
 
 #[test]
+fn a_write_beside_a_snapshot_gives_one_state_in_any_order_of_arrival() {
+    let mut nodes = stores(2);
+    let [first, away] = nodes.get_disjoint_mut([0, 1]).unwrap();
+    write(first, "milk", vec![set("/spec/x", 1)]);
+    let horizon = first.position();
+    write(first, "milk", vec![set("/spec/y", 1)]);
+    sync(first, away);
+    write(away, "milk", vec![set("/spec/x", 2)]);
+    write(first, "milk", vec![remove("/spec/x")]);
+    trim(first, horizon);
+    sync(away, first);
+    sync(first, away);
+    assert_eq!(state(first, "milk"), state(away, "milk"));
+    assert_eq!(shown(first, "milk"), ["/spec/x=2", "/spec/y=1"]);
+}
+
+#[test]
 fn a_large_entry_takes_a_snapshot_of_several_events() {
     let mut nodes = stores(2);
     let [first, newcomer] = nodes.get_disjoint_mut([0, 1]).unwrap();
