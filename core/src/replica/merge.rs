@@ -303,22 +303,10 @@ impl Admission {
         let first = documents.held.log.assign(places);
         let entry = Entry::new(first, places, stored).expect("a record that was just decoded has a chain");
         documents.held.catalog.advance(&scope, chain, last);
-        documents.feed.stage_scope(&scope);
-        // Applying a concurrent event of an entry reads the entry's earlier events, also those of this group.
-        if scope.is_entries() {
-            documents.held.log.stage(scope.clone(), entry.clone());
-        }
-        for event in group.events().filter(|event| event.header().author_seq > held) {
-            merged.accepted += 1;
-            merged.void += u64::from(!documents.held.authority.effect_of(event).is_effective());
-            documents.execute(event, entry.position(event.header().author_seq))?;
-        }
+        stage_events(documents, &group, entry, held, merged)?;
         self.strays.served(&scope);
         self.aside.waiting.meet_place(&scope, chain, last.seq);
         group.items().iter().for_each(|item| self.aside.waiting.meet_event(&item.id()));
-        if !scope.is_entries() {
-            documents.held.log.stage(scope, entry);
-        }
         if last.seq < group.last_seq() {
             self.meet_gap(documents, trailing_gap(&group, last));
         }
@@ -445,6 +433,31 @@ impl Admission {
         }
         Ok(last)
     }
+}
+
+/// Stages a group's entry of the log, and executes its events beyond the place `held`.
+fn stage_events(
+    documents: &mut Documents,
+    group: &Group,
+    entry: Entry,
+    held: u64,
+    merged: &mut Merged,
+) -> Result<(), StoreError> {
+    let scope = group.scope();
+    documents.feed.stage_scope(scope);
+    // Applying a concurrent event of an entry reads the entry's earlier events, also those of this group.
+    if scope.is_entries() {
+        documents.held.log.stage(scope.clone(), entry.clone());
+    }
+    for event in group.events().filter(|event| event.header().author_seq > held) {
+        merged.accepted += 1;
+        merged.void += u64::from(!documents.held.authority.effect_of(event).is_effective());
+        documents.execute(event, entry.position(event.header().author_seq))?;
+    }
+    if !scope.is_entries() {
+        documents.held.log.stage(scope.clone(), entry);
+    }
+    Ok(())
 }
 
 /// The places at the end of a group whose events are not part of this copy.
