@@ -3,8 +3,10 @@
 use std::cmp::Reverse;
 
 use super::{DocumentState, Stamp};
+use crate::event::ChainId;
 use crate::event::codec::{DecodeError, Reader, Writer};
 use crate::event::transaction::TransactionMark;
+use crate::ids::EventId;
 
 impl DocumentState {
     /// Returns the key by which a value with this stamp competes with concurrent ones. The greatest wins.
@@ -43,5 +45,15 @@ impl DocumentState {
             }
         }
         Ok(())
+    }
+}
+
+impl TransactionMark {
+    /// Returns the sort key that the event at `seq` of `chain` shares with all events of its transaction.
+    fn precedence(self, chain: &ChainId, seq: u64) -> Stamp {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&chain.author.0).update(&chain.boot.0);
+        hasher.update(&seq.wrapping_sub(self.index).to_be_bytes());
+        Stamp { lamport: self.rank, id: EventId(*hasher.finalize().as_bytes()) }
     }
 }

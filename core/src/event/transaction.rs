@@ -3,9 +3,7 @@
 //! Release 0.2.0 stores and relays both without interpreting them.
 
 use super::codec::{Reader, Writer};
-use super::{ChainId, EXTENSION_TRANSACTION, Event, Header, Operation};
-use crate::document::Stamp;
-use crate::ids::EventId;
+use super::{EXTENSION_TRANSACTION, Event, Header, Operation};
 use crate::name::Kind;
 
 /// Code of the operation that appends a JSON value to a log. Its path only orders the appends of one event.
@@ -30,14 +28,6 @@ impl TransactionMark {
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         Some(Self { index: reader.varint("transaction index").ok()?, rank: reader.varint("rank").ok()? })
-    }
-
-    /// Returns the sort key that the event at `seq` of `chain` shares with all events of its transaction.
-    pub(crate) fn precedence(self, chain: &ChainId, seq: u64) -> Stamp {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&chain.author.0).update(&chain.boot.0);
-        hasher.update(&seq.wrapping_sub(self.index).to_be_bytes());
-        Stamp { lamport: self.rank, id: EventId(*hasher.finalize().as_bytes()) }
     }
 }
 
