@@ -65,6 +65,10 @@ pub const EXTENSION_SNAPSHOT: u32 = 6;
 ///
 /// Once a trim has dropped the deletion, nothing else tells such an event from an edit of the dropped entry.
 pub const EXTENSION_CREATION: u32 = 7;
+/// Extension of a write to an entry, with the first four bytes of the id of each event whose value or removal it overwrites.
+///
+/// Once a trim has dropped the event's dependencies, nothing else tells what it had seen from what was concurrent.
+pub const EXTENSION_OVERWRITES: u32 = 8;
 
 /// Random bytes that all writes of one command share. They let an operator take the command back as a whole.
 pub type Batch = [u8; 8];

@@ -16,7 +16,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::fields::{FieldChange, counter_key, field_changes};
-use crate::store::{Mode, since_1970};
+use crate::origin::since_1970;
+use crate::store::Mode;
 use crate::value::Node;
 use crate::value::context::Location;
 use crate::value::read::Shown;

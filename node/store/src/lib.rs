@@ -47,6 +47,7 @@ mod history;
 mod home;
 mod member;
 mod merged;
+mod origin;
 mod space;
 mod store;
 mod sync;

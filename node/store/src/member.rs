@@ -1,5 +1,6 @@
 //! The state that a store's writer thread owns: the replica, the fleet's members, and the exchanges with them.
 
+pub(crate) mod cache;
 pub(crate) mod identity;
 pub(crate) mod roster;
 
@@ -16,12 +17,12 @@ use driftless_core::replica::{ChangeRequest, CommitId, Config, MergeError, Repli
 use driftless_core::store::{Store, StoreError};
 use serde_json::json;
 
+use self::cache::ValueCache;
 use self::identity::{Identity, Spaces, member_name, random, unhex};
 use self::roster::{Roster, Status};
 use crate::Error;
 use crate::home::{Home, Watchers};
-use crate::store::cache::ValueCache;
-use crate::store::{Origin, now_ms};
+use crate::origin::{Origin, now_ms};
 use crate::sync::exchange::{Arrived, Exchange, Peer, Turn};
 
 /// Bytes of the log that are read at a time.

@@ -4,12 +4,12 @@
 //! numbers, lists, maps and strings, and a store reads each of them from that plain form too.
 
 mod bytes;
-pub(crate) mod counter;
+mod counter;
 pub(crate) mod list;
 mod map;
 pub(crate) mod position;
 pub(crate) mod set;
-pub(crate) mod text;
+mod text;
 mod whole;
 
 pub use bytes::Bytes;

@@ -1,6 +1,5 @@
 //! The handle to a store: how it is opened, and how a call reaches the replica.
 
-pub(crate) mod cache;
 pub(crate) mod draft;
 mod entries;
 pub(crate) mod entry;
@@ -15,7 +14,6 @@ use std::fmt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use std::time::{Duration, SystemTime};
 
 use async_channel::bounded;
 use driftless_core::ids::hex;
@@ -26,14 +24,15 @@ use driftless_core::store::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use self::cache::ValueCache;
 pub use self::entries::Group;
 use self::entry::Codec;
 use crate::Error;
 use crate::home::{Home, Names, Thread};
 use crate::member::Member;
+use crate::member::cache::ValueCache;
 use crate::member::identity::{Identity, Invitation, random};
-use crate::merged::counter::STORE_CHARS;
+use crate::origin::{Origin, now_ms};
+use crate::value::counter::STORE_CHARS;
 
 /// The namespace of all entries of a store that has a replica of its own.
 pub(crate) const NAMESPACE: &str = "default";
@@ -82,14 +81,6 @@ struct Own {
 pub(crate) enum Mode {
     Blocking,
     Async,
-}
-
-/// On whose behalf, why and when a program writes.
-#[derive(Debug, Clone)]
-pub(crate) struct Origin {
-    pub(crate) by: String,
-    pub(crate) reason: String,
-    pub(crate) time_ms: u64,
 }
 
 /// Returns why a value is refused.
@@ -349,14 +340,4 @@ fn is_empty(disk: &DiskStore) -> Result<bool, StoreError> {
 
 pub(crate) fn name_of(dir: &Path) -> &str {
     dir.file_name().and_then(|name| name.to_str()).unwrap_or("store")
-}
-
-pub(crate) fn since_1970(time: SystemTime) -> u64 {
-    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-#[expect(clippy::disallowed_methods, reason = "shell: writes carry the time of the program's clock")]
-pub(crate) fn now_ms() -> u64 {
-    since_1970(SystemTime::now())
 }

@@ -19,10 +19,14 @@
 
 pub(crate) mod change;
 pub(crate) mod context;
+pub(crate) mod counter;
 pub(crate) mod decode;
 pub(crate) mod encode;
 pub(crate) mod read;
+pub(crate) mod registers;
+mod scalar;
 mod sequence;
+pub(crate) mod text;
 pub(crate) mod write;
 
 use std::collections::BTreeMap;
@@ -31,8 +35,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::merged::{counter, text};
-
 /// The path of an entry's value in its document.
 pub(crate) const ROOT: &str = "/spec";
 /// Begins the list that wraps an object within a register, which cannot hold a bare object: `["$one", object]`.
@@ -40,11 +42,11 @@ pub(crate) const ROOT: &str = "/spec";
 /// A tag may stand before the object. A list of the program that begins with this string gets another `$`.
 const ONE: &str = "$one";
 
-/// A stored value. Its serde form is that of the [cache](crate::store::cache), and never reaches a disk or a peer.
+/// A stored value. Its serde form is that of the [cache](crate::member::cache), and never reaches a disk or a peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Node {
     /// Null, a boolean, a number or a string.
-    Scalar(#[serde(with = "crate::store::cache::scalar")] Value),
+    Scalar(#[serde(with = "scalar")] Value),
     /// `Some` of a value that is itself null, which JSON cannot tell from `None`.
     Some(Arc<Node>),
     Sequence(Arc<[Node]>),

@@ -1,4 +1,4 @@
-//! Generated types and values: three to five stores edit, crash and sync by every transport, beside a model.
+//! Generated types and values: three to five stores edit, crash, trim and sync by every transport, beside a model.
 //!
 //! Stores run either of two versions of the type, and write by `update`, by `get` and `put`, or in a transaction.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
@@ -12,6 +12,7 @@ mod model;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use driftless_core::testing::random::{Random, seeds};
 use driftless_store::Store;
@@ -34,6 +35,9 @@ fn stores_read_what_the_model_says_for_any_type() {
                 1 => world.sync(at, other, fleet::sync_over_thin_link),
                 2 => world.sync(at, other, fleet::sync_by_files),
                 3 => world.sync(at, other, fleet::sync_over_quic),
+                12 if seed % 2 == 1 => {
+                    drop(world.members[0].store.space("shop").trim(Duration::ZERO).unwrap())
+                }
                 4..12 => world.sync(at, other, |a, b| a.sync(b).unwrap()),
                 _ => world.write(at),
             }

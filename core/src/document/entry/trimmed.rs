@@ -3,7 +3,8 @@
 //! A writer that was offline during the trim builds on events that are gone. Two rules replace what these events
 //! would have said:
 //!
-//! - An event with a missing dependency has seen the snapshot's values from dropped events with a smaller Lamport time.
+//! - An event has seen those of the snapshot's values from dropped events that its [`EXTENSION_OVERWRITES`] names.
+//!   Without that extension, one with a missing dependency has seen all that have a smaller Lamport time.
 //! - An event has effect only if it descends from the creation of its incarnation, or from a snapshot of it. So an edit
 //!   of an entry that was deleted and dropped resurrects nothing.
 //!
@@ -18,7 +19,8 @@ use crate::document::ancestry::Clocks;
 use crate::document::causal_order::{History, Step};
 use crate::document::role::{Role, writes_spec};
 use crate::document::{DocumentState, Effect, Past, RebuildError, Referred, Stamp, Stamped};
-use crate::event::{Event, Operation};
+use crate::event::record::group::GROUP_EVENTS_MAX;
+use crate::event::{EXTENSION_OVERWRITES, Event, Operation};
 use crate::ids::EventId;
 
 /// The causal graph of the remaining events.
@@ -160,9 +162,11 @@ impl<'h, 'e> Graph<'h, 'e> {
             );
         }
         for index in shown.iter().copied() {
-            let has_seen = |write: &Write| match write.step {
-                Some(earlier) => self.clocks.has_seen(index, earlier),
-                None => write.stamp.lamport <= self.seen_dropped[index],
+            let named = self.overwritten_by(index).filter(|_| self.seen_dropped[index] < u64::MAX);
+            let has_seen = |write: &Write| match (write.step, named) {
+                (Some(earlier), _) => self.clocks.has_seen(index, earlier),
+                (None, Some(ids)) => ids.chunks(4).any(|id| *id == write.stamp.id.0[..4]),
+                (None, None) => write.stamp.lamport <= self.seen_dropped[index],
             };
             for operation in self.steps[index].event.operations() {
                 let value =
@@ -173,6 +177,19 @@ impl<'h, 'e> Graph<'h, 'e> {
             }
         }
         writes
+    }
+
+    /// Returns the [`EXTENSION_OVERWRITES`] of a step's write, which the first of its events carries.
+    fn overwritten_by(&self, step: usize) -> Option<&[u8]> {
+        let earlier = |step: &&Step<'_>| {
+            step.dependencies
+                .first()
+                .filter(|_| step.event.continues_write())
+                .map(|earlier| &self.steps[*earlier])
+        };
+        let parts = std::iter::successors(Some(&self.steps[step]), earlier);
+        let first = parts.take(GROUP_EVENTS_MAX).last()?;
+        first.event.header().extensions.get(&EXTENSION_OVERWRITES).map(Vec::as_slice)
     }
 
     fn origins(

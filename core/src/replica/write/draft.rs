@@ -3,15 +3,16 @@
 //! Nearly every change is one event. A larger one becomes several events, of which each depends on the one before.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::document::DocumentState;
 use crate::event::codec::varint_bytes;
 use crate::event::record::GROUP_BYTES_MAX;
 use crate::event::{
-    ChainId, DEPENDENCIES_MAX, EVENT_BYTES_MAX, EXTENSION_CONTINUATION, EXTENSION_CREATION, Event, Header,
-    LAMPORT_MAX, NOTE_BYTES_MAX, OPERATIONS_MAX, Operation, SCHEMA_VERSION, operations_bytes,
+    ChainId, DEPENDENCIES_MAX, EVENT_BYTES_MAX, EXTENSION_CONTINUATION, EXTENSION_CREATION,
+    EXTENSION_OVERWRITES, Event, Header, LAMPORT_MAX, NOTE_BYTES_MAX, OPERATIONS_MAX, Operation,
+    SCHEMA_VERSION, operations_bytes,
 };
 use crate::ids::{Boot, EventId};
 use crate::name::{Document, Kind};
@@ -26,6 +27,8 @@ use crate::store::StoreError;
 /// The headers of its events take less than the rest of a group. A part of a change has 4,096 operations or over 31 KiB
 /// of them, so a change has fewer events than a group may have.
 pub const CHANGE_BYTES_MAX: usize = GROUP_BYTES_MAX - 16 * 1024;
+/// Most events that [`EXTENSION_OVERWRITES`] names. A write that overwrites more goes without it.
+const OVERWRITES_MAX: usize = 16;
 
 /// The content of a new change, which has no header yet.
 pub(in crate::replica) struct Draft {
@@ -46,6 +49,9 @@ impl Draft {
         state: Arc<DocumentState>,
     ) -> Result<Vec<Arc<Event>>, WriteError> {
         check_notes(write)?;
+        if write.document.kind() == Kind::Entry && !state.heads().is_empty() {
+            self.name_overwritten(&state);
+        }
         // A checkpoint is one event, and so is each word about a key.
         let is_of_keys = matches!(write.document.kind(), Kind::Hub | Kind::Member | Kind::Revocation);
         let rest = if is_of_keys || write.document.is_site_written() {
@@ -76,6 +82,19 @@ impl Draft {
             events.push(Arc::new(continuation(&events[events.len() - 1], operations)));
         }
         Ok(events)
+    }
+
+    /// Adds [`EXTENSION_OVERWRITES`] to a write of registers.
+    fn name_overwritten(&mut self, state: &DocumentState) {
+        if self.operations.iter().all(|operation| operation.appended().is_some()) {
+            return;
+        }
+        let stamps = |path| state.values(path).iter().map(|value| &value.stamp).chain(state.removals(path));
+        let overwritten = self.operations.iter().flat_map(|operation| stamps(operation.path()));
+        let ids: BTreeSet<&[u8]> = overwritten.map(|stamp| &stamp.id.0[..4]).collect();
+        if ids.len() <= OVERWRITES_MAX {
+            self.extensions.insert(EXTENSION_OVERWRITES, ids.into_iter().flatten().copied().collect());
+        }
     }
 
     /// Keeps the operations of the first event, and returns those of the others.

@@ -41,7 +41,9 @@ enum Role {
 /// The faults of one run.
 #[derive(Debug, Default)]
 pub struct Faults {
+    /// Processes that were killed.
     pub kills: u32,
+    /// Times that a cable was cut.
     pub cuts: u32,
 }
 

@@ -6,9 +6,9 @@ use driftless_core::event::Operation;
 use driftless_core::json::pointer;
 use serde_json::Value;
 
-use crate::merged::{counter, text};
-use crate::value::write::{MARKER, joined_chunks};
+use crate::value::registers::{MARKER, joined_chunks};
 use crate::value::{Node, ROOT};
+use crate::value::{counter, text};
 
 /// What a write did to one field.
 #[derive(Debug, Clone, PartialEq)]

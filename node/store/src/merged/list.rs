@@ -7,8 +7,7 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::position;
-use crate::value::context::{self, Source};
-use crate::value::encode::Merged;
+use crate::value::context::{self, Merged, Source};
 use crate::value::{Children, Kind, Node, decode};
 
 /// A list that several stores change concurrently.

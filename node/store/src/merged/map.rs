@@ -6,8 +6,7 @@ use std::ops::{Deref, DerefMut};
 use serde::de::{DeserializeOwned, Deserializer, Error as _};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::value::context::{self, Source};
-use crate::value::encode::Merged;
+use crate::value::context::{self, Merged, Source};
 use crate::value::{Kind, Node, decode};
 
 /// A map in which concurrent changes to different fields of one value both stay.

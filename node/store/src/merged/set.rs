@@ -8,8 +8,7 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::value::context::{self, Source};
-use crate::value::encode::Merged;
+use crate::value::context::{self, Merged, Source};
 use crate::value::{Children, Kind, Node};
 
 /// The value of each key.

@@ -1,11 +1,4 @@
-//! A string that several stores edit concurrently.
-//!
-//! It is stored as a base string and one register for each insertion or deletion since. Peers exchange these like any
-//! other register, and [`merge`] has automerge put them in order. The hash of the base is the text's *generation*,
-//! which the keys of its edits carry.
-
-mod edit;
-mod merge;
+//! A string that several stores edit concurrently. [`crate::value::text`] has its stored form.
 
 use std::fmt;
 use std::ops::{Bound, Deref, RangeBounds};
@@ -14,16 +7,11 @@ use serde::de::{Deserializer, Error as _};
 use serde::{Deserialize, Serialize, Serializer};
 use similar::{Algorithm, DiffTag, capture_diff_slices};
 
-use self::edit::{Character, Editor};
 use crate::value::change::{Change, Slot};
-use crate::value::context::{self, Source};
-use crate::value::encode::Merged;
-use crate::value::{Children, Kind, Node};
+use crate::value::context::{self, Merged, Source};
+use crate::value::text::{Editor, Splice, based_on, deleted_characters, keys, render};
+use crate::value::{Kind, Node};
 
-/// The key of the base string.
-pub(crate) const BASE: &str = "$text";
-/// A register that every write of the text rewrites, so that the replica notices concurrent ones.
-pub(crate) const EDITED: &str = "$edited";
 /// Number of edits above which a write makes the present string the base of a new generation.
 const EDITS_MAX: usize = 1_000;
 /// Bytes of inserted and since deleted text above which a write does the same.
@@ -44,14 +32,6 @@ pub struct Text {
     /// The edits since the text was read.
     splices: Vec<Splice>,
     source: Option<Source>,
-}
-
-/// The replacement of `removed` characters from the character at `start`.
-#[derive(Debug, Clone)]
-struct Splice {
-    start: usize,
-    removed: usize,
-    inserted: String,
 }
 
 impl Text {
@@ -121,49 +101,10 @@ impl Text {
         });
         let Some(edits) = edits.filter(|edits| !edits.is_empty()) else { return node.clone() };
         stored.extend(edits);
-        if stored.len() > EDITS_MAX || edit::deleted_characters(&stored) > DELETED_BYTES_MAX {
+        if stored.len() > EDITS_MAX || deleted_characters(&stored) > DELETED_BYTES_MAX {
             return based_on(&render(&stored));
         }
         Node::object(Kind::Text, stored)
-    }
-}
-
-fn based_on(string: &str) -> Node {
-    Node::object(Kind::Text, Children::from([(BASE.to_owned(), Node::Scalar(string.into()))]))
-}
-
-/// Returns the keys of a text in any stored form, including a plain string.
-fn keys(node: &Node) -> Option<Children> {
-    match node {
-        Node::Object(Kind::Text, keys) => Some(Children::clone(keys)),
-        Node::Scalar(string) if string.is_string() => Some(Children::from([(BASE.to_owned(), node.clone())])),
-        _ => None,
-    }
-}
-
-fn base(keys: &Children) -> Option<&str> {
-    keys.get(BASE)?.scalar()?.as_str()
-}
-
-pub(crate) fn is_text(keys: &Children) -> bool {
-    base(keys).is_some() && keys.iter().all(|(key, node)| key == BASE || matches!(node, Node::Sequence(_)))
-}
-
-pub(crate) fn generation(keys: &Children) -> String {
-    blake3::hash(base(keys).unwrap_or_default().as_bytes()).to_hex()[..8].to_owned()
-}
-
-/// Lists the keys of edits that belong to another generation.
-pub(crate) fn stale_edits(keys: &Children) -> Vec<String> {
-    let generation = generation(keys);
-    keys.keys().filter(|key| *key != BASE && !key.starts_with(&generation)).cloned().collect()
-}
-
-/// Returns the merged string.
-pub(crate) fn render(keys: &Children) -> String {
-    match base(keys) {
-        Some(base) if keys.len() == 1 => base.to_owned(),
-        _ => merge::characters(keys).iter().map(|Character { value, .. }| value).collect(),
     }
 }
 

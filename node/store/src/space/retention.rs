@@ -9,7 +9,8 @@ use driftless_core::store::Rewriting;
 use pollster::block_on;
 
 use super::consumer;
-use crate::store::{Mode, now_ms};
+use crate::origin::now_ms;
+use crate::store::Mode;
 use crate::{Cursor, Error, Space};
 
 /// Bytes of the log that one step of the search for the horizon reads.

@@ -11,12 +11,12 @@ use driftless_core::name::Document;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
 
-use crate::merged::counter;
 use crate::store::Mode;
 use crate::store::draft::{Draft, Pending, WithoutOrder};
 use crate::store::entry::Entry;
 use crate::value::change::Nesting;
 use crate::value::context::Location;
+use crate::value::counter;
 use crate::value::encode::Encoded;
 use crate::value::{Children, Kind, Node};
 use crate::{Error, Log, Receipt, Space, Store, Table, Version};
@@ -243,7 +243,9 @@ fn added(
     (number, writer): (i64, &str),
     nesting: Nesting,
 ) -> Option<Node> {
-    let Some((key, rest)) = keys.split_first() else { return counter::add(node, number, writer, nesting) };
+    let Some((key, rest)) = keys.split_first() else {
+        return counter::add(node, number, writer, nesting == Nesting::Register);
+    };
     let (kind, mut children) = match node {
         None => (Kind::Split, Children::new()),
         Some(Node::Object(kind, children)) if kind.is_plain() => (*kind, Children::clone(children)),

@@ -9,15 +9,16 @@ use driftless_core::event::record::group::GROUP_EVENTS_MAX;
 use driftless_core::name::Document;
 use driftless_core::replica::{CHANGE_BYTES_MAX, CommitId, EntryCommit, EntryWrite, WriteError};
 
-use super::Origin;
 use super::entry::{Codec, Entry};
 use crate::home::{Home, Names};
-use crate::merged::counter;
+use crate::origin::Origin;
 use crate::value::change::{Change, Nesting, Slot};
 use crate::value::context::{Baseline, Source};
+use crate::value::counter;
 use crate::value::encode::Encoded;
 use crate::value::read::Shown;
-use crate::value::write::{self, MARKER};
+use crate::value::registers::MARKER;
+use crate::value::write;
 use crate::value::{Node, ROOT};
 use crate::{Access, Error};
 

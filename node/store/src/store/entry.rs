@@ -11,6 +11,7 @@ use driftless_core::name::Document;
 use driftless_core::replica::{HistoryEntry, PastError, Replica, StoredEntry, state_from};
 use serde::de::DeserializeOwned;
 
+use super::Mode;
 use crate::home::Names;
 use crate::merged::position;
 use crate::value::Node;
@@ -131,6 +132,42 @@ impl Codec {
 }
 
 impl Store {
+    /// Limits the memory in which `get` keeps the values that it has read, 64 MiB by default, and empties it.
+    ///
+    /// An entry takes about the size of its key and its JSON, plus 100 bytes. The store of a site has no such cache.
+    pub fn set_cache_limit(&self, bytes: usize) {
+        if let Some(own) = &self.shared.own {
+            own.cache.set_limit(bytes);
+        }
+    }
+
+    /// Returns the value of an entry, from the cache if it is there.
+    pub(crate) async fn get_in<T: DeserializeOwned>(
+        &self,
+        mode: Mode,
+        document: Document,
+    ) -> Result<Option<T>, Error> {
+        let (codec, cache) = (self.codec(), self.shared.own.as_ref().map(|own| &own.cache));
+        if let Some((incarnation, node)) = cache.and_then(|cache| cache.get(&document)) {
+            // A value of another type, or an invalid merge, needs the entry's registers.
+            if let Ok(value) =
+                codec.decode(&document, node.as_ref(), codec.location_of(&document, incarnation))
+            {
+                return Ok(Some(value));
+            }
+        }
+        let cache = cache.cloned();
+        let live = self.read_in(mode, move |home| {
+            let entry = Entry::load(home.replica(), document)?;
+            Ok(entry.state.is_live().then(|| {
+                let merged = (entry.state.incarnation(), Shown::of(&entry.state).root);
+                cache.inspect(|cache| cache.insert(entry.document.name(), &merged));
+                (entry, merged.1)
+            }))
+        });
+        live.await?.map(|(entry, node)| Ok(self.checked_value(&entry, node.as_ref())?.0)).transpose()
+    }
+
     /// Returns the value of an entry, or `None` if it does not exist.
     pub(crate) fn value<T: DeserializeOwned>(&self, entry: &Entry) -> Result<Option<T>, Error> {
         entry.state.is_live().then(|| self.live_value(entry)).transpose()

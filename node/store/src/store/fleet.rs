@@ -5,7 +5,8 @@ use std::path::Path;
 
 use driftless_core::capability::Capability;
 
-use super::{Store, name_of, now_ms};
+use super::{Store, name_of};
+use crate::origin::now_ms;
 use crate::{Access, Error, Invitation};
 
 impl Store {

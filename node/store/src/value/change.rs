@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::context::{Baseline, Location, Source};
-use super::encode::{Encoded, Fields, Merged, Shape};
+use super::context::{Baseline, Location, Merged, Source};
+use super::encode::{Encoded, Fields, Shape};
 use super::{Children, Kind, Node};
-use crate::merged::{counter, text};
+use crate::merged::{Counter, Text};
 
 /// Stored fields that the program's structs were seen to ignore, each with the struct's name.
 pub(crate) type IgnoredFields = BTreeSet<(&'static str, String)>;
@@ -82,10 +82,10 @@ impl Change<'_> {
             (Encoded::Scalar(Value::Number(number)), Some(Node::Object(Kind::Counter, _)))
                 if number.is_i64() =>
             {
-                counter::Counter::new(number.as_i64().unwrap_or(0)).apply(self, slot)
+                Counter::new(number.as_i64().unwrap_or(0)).apply(self, slot)
             }
             (Encoded::Scalar(Value::String(new)), Some(Node::Object(Kind::Text, _))) => {
-                text::Text::new(new).apply(self, slot)
+                Text::new(new).apply(self, slot)
             }
             (Encoded::Scalar(scalar), _) => Node::Scalar(scalar.clone()),
             (Encoded::Skipped, _) => Node::NULL,

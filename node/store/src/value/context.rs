@@ -12,15 +12,24 @@ use serde::de::{Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
-use super::encode::Merged;
 use super::{Kind, Node};
-use crate::merged::position;
+use crate::merged::{Counter, Text, position};
 
 /// The name of the newtype struct by which a merged type identifies itself to the encoder and the decoder.
 pub(super) const MERGED: &str = "$merged";
 
 thread_local! {
     static CONTEXT: RefCell<Option<Context>> = const { RefCell::new(None) };
+}
+
+/// What a merged type hands to the encoder.
+#[derive(Debug, Clone)]
+pub(crate) enum Merged {
+    Counter(Counter),
+    Text(Text),
+    Set(Option<Source>),
+    List(Option<Source>),
+    Map(Option<Source>),
 }
 
 /// The state of one encoding or decoding.

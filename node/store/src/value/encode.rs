@@ -8,8 +8,7 @@ use serde::ser::{self, Error as _};
 use serde_json::value::Serializer as Plain;
 use serde_json::{Error, Value};
 
-use super::context::{self, Context, MERGED, Source};
-use crate::merged::{Counter, Text};
+use super::context::{self, Context, MERGED, Merged};
 
 /// The name of the newtype struct by which a value asks to be one register.
 pub(crate) const WHOLE: &str = "$whole";
@@ -38,15 +37,6 @@ pub(crate) enum Shape {
     Map,
     /// An enum or another value whose parts only make sense together.
     Atomic,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) enum Merged {
-    Counter(Counter),
-    Text(Text),
-    Set(Option<Source>),
-    List(Option<Source>),
-    Map(Option<Source>),
 }
 
 /// Serializes a value of the program.

@@ -13,9 +13,8 @@ use std::collections::BTreeMap;
 use driftless_core::document::{DocumentState, Stamp, Stamped};
 use driftless_core::json::pointer::{below, unescape};
 
-use super::write::{MARKER, joined_chunks, kind_path};
-use super::{Children, Kind, Node, ROOT};
-use crate::merged::{counter, text};
+use super::registers::{MARKER, joined_chunks, kind_path};
+use super::{Children, Kind, Node, ROOT, counter, text};
 
 /// The merged value of an entry.
 #[derive(Debug, Clone, Default)]

@@ -1,7 +1,4 @@
 //! From the difference between two values to operations on registers.
-//!
-//! Beside the value under `/spec`, an entry has the kinds of its sets and lists under `/kinds`, and the chunks of
-//! values that are too large for one register under `/chunks`.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +9,9 @@ use driftless_core::json::pointer::below;
 use serde_json::json;
 
 use super::read::Shown;
-use super::{Children, Kind, Node, ONE, ROOT};
-use crate::merged::text;
+use super::registers::{MARKER, chunk_path, chunks_of, kind_path};
+use super::{Children, Kind, Node, ONE, ROOT, text};
 
-/// The value of the register of an object whose children have registers of their own.
-pub(crate) const MARKER: &str = "{}";
 /// Bytes of JSON text in one chunk. Escaping it as a string at most doubles them.
 const CHUNK_BYTES: usize = 15 << 10;
 
@@ -53,25 +48,6 @@ pub(crate) fn deletion(state: &DocumentState) -> Vec<Operation> {
         state.is_live().then(|| Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() });
     let paths = state.registers().map(|(path, _)| path).filter(|path| *path != DELETED_PATH);
     mark.into_iter().chain(paths.map(|path| Operation::Delete { path: path.to_owned() })).collect()
-}
-
-pub(super) fn kind_path(path: &str) -> String {
-    below("/kinds", &path[ROOT.len()..])
-}
-
-fn chunk_path(id: &str, index: u64) -> String {
-    format!("/chunks/{id}/{index}")
-}
-
-/// Returns the JSON text that a register's value stands for, if that refers to chunks and all are there.
-pub(crate) fn joined_chunks<'a>(json: &str, register: impl Fn(&str) -> Option<&'a str>) -> Option<String> {
-    let (id, count) = chunks_of(json)?;
-    (0..count).map(|index| serde_json::from_str::<String>(register(&chunk_path(&id, index))?).ok()).collect()
-}
-
-/// Returns the id and the number of the chunks that a register refers to, if it does.
-fn chunks_of(json: &str) -> Option<(String, u64)> {
-    serde_json::from_str(json.strip_prefix(r#"["$one","chunks","#)?.strip_suffix(']')?).ok()
 }
 
 struct Writer<'a> {

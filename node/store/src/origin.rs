@@ -1,0 +1,21 @@
+//! The writer, reason and time that each write records.
+
+use std::time::{Duration, SystemTime};
+
+/// On whose behalf, why and when a program writes.
+#[derive(Debug, Clone)]
+pub(crate) struct Origin {
+    pub(crate) by: String,
+    pub(crate) reason: String,
+    pub(crate) time_ms: u64,
+}
+
+pub(crate) fn since_1970(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[expect(clippy::disallowed_methods, reason = "shell: writes carry the time of the program's clock")]
+pub(crate) fn now_ms() -> u64 {
+    since_1970(SystemTime::now())
+}
