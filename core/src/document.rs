@@ -310,9 +310,13 @@ impl DocumentState {
         self.removals.get(path).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether any write has lost to a concurrent one, including the removal of a map that another has filled.
+    /// Returns whether a write may have lost to a concurrent one, including the removal of a map that another has filled.
+    ///
+    /// It also holds while a head may be an edit of an earlier incarnation, which leaves no trace in the registers.
     pub(crate) fn is_contested(&self) -> bool {
-        !self.removals.is_empty() || !self.conflicts().is_empty()
+        (self.incarnation > 1 && self.heads.len() > 1)
+            || !self.removals.is_empty()
+            || !self.conflicts().is_empty()
     }
 
     /// Returns the origin of the first or last event, or of one behind a present value or removal.

@@ -37,6 +37,9 @@ pub enum Error {
     /// The conflict has been settled, or has gained or lost a side, since it was listed.
     #[error("the conflict of {0} has changed since it was listed: list the conflicts again")]
     StaleConflict(String),
+    /// A trim has dropped a part of this side of a conflict.
+    #[error("a trim has dropped a part of this side of the conflict of {0}: write the wanted value instead")]
+    PartialSide(String),
     /// The store's invitation does not grant this access.
     #[error("this store has no {access} access to the space {space}: its invitation does not grant it")]
     Forbidden {

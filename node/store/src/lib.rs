@@ -53,7 +53,7 @@ mod store;
 mod sync;
 mod value;
 
-pub use driftless_core::store::PowerLossRisk;
+pub use driftless_core::store::{PowerLossRisk, StoreEngine};
 pub use error::Error;
 pub use history::Revision;
 pub use history::conflict::{Conflict, Side};
@@ -75,6 +75,6 @@ pub use store::items::ItemStream;
 pub use store::range::Range;
 pub use store::tasks::Tasks;
 pub use store::watch::{Change, Watch, WatchStream};
-pub use store::{Group, Store};
+pub use store::{Group, OpenOptions, Store};
 #[cfg(feature = "quic")]
 pub use sync::quic::{Link, LinkState, Server};

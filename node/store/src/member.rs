@@ -158,17 +158,17 @@ impl Member {
         Ok(())
     }
 
-    /// Takes the enrolment that a peer presents, and fails unless its key is then a member.
-    pub(crate) fn admit(&mut self, key: &Author, enrolment: &str) -> Result<(), Error> {
+    /// Takes the enrolment that a peer presents, and fails unless its key is then a member. Errors call it `who`.
+    pub(crate) fn admit(&mut self, who: &str, key: &Author, enrolment: &str) -> Result<(), Error> {
         if self.roster.member(key).is_none() {
             self.take_enrolment(enrolment)?;
         }
         match self.roster.member(key) {
             Some(_) => Ok(()),
             None if self.replica.authority().is_revoked(key) => {
-                Err(Error::Stranger("the other store was removed from this fleet".to_owned()))
+                Err(Error::Stranger(format!("{who} was removed from this fleet")))
             }
-            None => Err(Error::Stranger("the other store was not admitted to this fleet".to_owned())),
+            None => Err(Error::Stranger(format!("{who} was not admitted to this fleet"))),
         }
     }
 

@@ -5,6 +5,7 @@ mod entries;
 pub(crate) mod entry;
 mod fleet;
 pub(crate) mod items;
+mod options;
 pub(crate) mod range;
 pub(crate) mod tasks;
 pub(crate) mod watch;
@@ -18,14 +19,13 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use async_channel::bounded;
 use driftless_core::ids::hex;
 use driftless_core::owner::{Handle, Owner, Reader};
-use driftless_core::store::{
-    DiskOptions, DiskStore, MemoryStore, Order, PowerLossRisk, Store as Disk, StoreError,
-};
+use driftless_core::store::{MemoryStore, PowerLossRisk, Store as Disk};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::entries::Group;
 use self::entry::Codec;
+pub use self::options::OpenOptions;
 use crate::Error;
 use crate::home::{Home, Names, Thread};
 use crate::member::Member;
@@ -36,8 +36,6 @@ use crate::value::counter::STORE_CHARS;
 
 /// The namespace of all entries of a store that has a replica of its own.
 pub(crate) const NAMESPACE: &str = "default";
-/// The nominal size of sled's page cache, which takes about three times as much memory.
-const PAGE_CACHE_BYTES: u64 = 8 << 20;
 
 /// A replicated store of entries and logs, with their history.
 ///
@@ -74,6 +72,8 @@ struct Own {
     writers: AtomicUsize,
     owner: Mutex<Option<Owner>>,
     identity: Identity,
+    /// The options of further stores that this one creates.
+    options: OpenOptions,
 }
 
 /// How a call waits. Each call is written once as a future, which never yields in blocking mode.
@@ -91,59 +91,48 @@ impl Store {
     ///
     /// A new store is the first of its own fleet, and is named after the directory. One process at a time can open it.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, Error> {
-        let dir = dir.as_ref();
-        let disk = claim(dir)?;
-        let identity = match Identity::read(dir)? {
-            Some(identity) => identity,
-            None if is_empty(&disk)? => {
-                let identity = Identity::first(name_of(dir))?;
-                identity.keep(dir)?;
-                identity
-            }
-            None => {
-                let reason =
-                    "is missing: restore it from a backup, or copy another store of the fleet".to_owned();
-                return Err(Error::Malformed { path: dir.join("identity.json"), reason });
-            }
-        };
-        Self::start(Box::new(disk), identity)
+        Self::options().open(dir)
+    }
+
+    /// Returns the default options for opening a store, to choose its storage engine.
+    pub fn options() -> OpenOptions {
+        OpenOptions::default()
     }
 
     /// Creates a store without a directory, for tests. It is gone with its last handle.
     pub fn in_memory(name: &str) -> Result<Self, Error> {
-        Self::start(Box::new(MemoryStore::new()), Identity::first(name)?)
+        Self::start(Box::new(MemoryStore::new()), Identity::first(name)?, Self::options())
     }
 
     /// Creates a further store of the fleet in an empty directory, from the invitation of the first one.
     ///
     /// It is empty until it is in contact with another one.
     pub fn join(dir: impl AsRef<Path>, invitation: &Invitation) -> Result<Self, Error> {
-        let dir = dir.as_ref();
-        let disk = claim(dir)?;
-        if !is_empty(&disk)? || Identity::read(dir)?.is_some() {
-            return Err(Error::Occupied(dir.to_owned()));
-        }
-        invitation.0.keep(dir)?;
-        Self::start(Box::new(disk), invitation.0.clone())
+        Self::options().join(dir, invitation)
     }
 
     /// Joins a fleet at the first start of a program, and opens the same store at every later one.
     ///
     /// Fails with [`Error::Occupied`] if the directory holds another store than the invited one.
     pub fn open_or_join(dir: impl AsRef<Path>, invitation: &Invitation) -> Result<Self, Error> {
-        match Identity::read(dir.as_ref())? {
-            Some(identity) if identity.key == invitation.0.key => Self::open(dir),
-            _ => Self::join(dir, invitation),
-        }
+        Self::options().open_or_join(dir, invitation)
     }
 
-    fn start(disk: Box<dyn Disk>, mut identity: Identity) -> Result<Self, Error> {
+    fn start(disk: Box<dyn Disk>, mut identity: Identity, options: OpenOptions) -> Result<Self, Error> {
         let member = Member::open(disk, &mut identity)?;
         let cache = member.cache.clone();
         let (handle, owner) = Handle::spawn("store", move || Ok::<_, Error>(member))?;
         let (thread, direct) = (Box::new(handle.downgrade()), pollster::block_on(handle.reader())?);
         let (name, owner) = (identity.name.clone(), Mutex::new(Some(owner)));
-        let own = Own { handle: Some(handle), direct, cache, writers: AtomicUsize::new(0), owner, identity };
+        let own = Own {
+            handle: Some(handle),
+            direct,
+            cache,
+            writers: AtomicUsize::new(0),
+            owner,
+            identity,
+            options,
+        };
         let readable = own.identity.spaces.as_ref().map(|spaces| spaces.keys().cloned().collect());
         let names = Names { namespace: NAMESPACE.to_owned(), prefix: String::new(), readable };
         Self::new(thread, Some(own), names, name)
@@ -319,23 +308,6 @@ impl Drop for Own {
         let owner = self.owner.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         let _ = owner.map(Owner::join);
     }
-}
-
-fn claim(dir: &Path) -> Result<DiskStore, Error> {
-    std::fs::create_dir_all(dir).map_err(Error::file(dir))?;
-    Ok(DiskStore::open(
-        &dir.join("store"),
-        DiskOptions { cache_bytes: PAGE_CACHE_BYTES, ..DiskOptions::default() },
-    )?)
-}
-
-fn is_empty(disk: &DiskStore) -> Result<bool, StoreError> {
-    let mut is_empty = true;
-    disk.scan(&[], &[u8::MAX], Order::Ascending, &mut |_, _| {
-        is_empty = false;
-        std::ops::ControlFlow::Break(())
-    })?;
-    Ok(is_empty)
 }
 
 pub(crate) fn name_of(dir: &Path) -> &str {

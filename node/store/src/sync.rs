@@ -36,7 +36,8 @@ impl Store {
         }
         for (store, peer) in [(self, other), (other, self)] {
             let (key, enrolment) = (peer.identity()?.author(), peer.identity()?.enrolment.clone());
-            store.member()?.write(move |member| member.admit(&key, &enrolment))??;
+            let who = format!("the store {}", peer.name());
+            store.member()?.write(move |member| member.admit(&who, &key, &enrolment))??;
         }
         let peer = |store: &Self, is_dialled| {
             Ok::<_, Error>(Peer { key: store.identity()?.author(), is_dialled, is_local: true })

@@ -102,6 +102,39 @@ fn a_trim_waits_for_local_consumers_and_spares_current_ones_elsewhere() {
 }
 
 #[test]
+fn a_consumer_that_accepts_a_trim_counts_nothing_twice() {
+    let (_dir, office, till) = fleet::pair();
+    sell(&till, 10);
+    assert_eq!(catch_up(&till).unwrap(), Some(10));
+    let stopped = turnover(&till).cursor().unwrap();
+    sell(&office, 100);
+    office.space("shop").trim(ALL).unwrap();
+    sell(&office, 1);
+    office.sync(&till).unwrap();
+    assert!(matches!(catch_up(&till), Err(Error::CursorExpired(_))));
+    assert!(matches!(turnover(&till).reset(Cursor::START), Err(Error::CursorExpired(_))));
+    assert_eq!(sales(&till, till.space("shop").skip_trimmed(stopped).unwrap()).unwrap(), [1]);
+    turnover(&till).seek(till.space("shop").oldest().unwrap()).unwrap();
+    assert_eq!(catch_up(&till).unwrap(), Some(11));
+}
+
+#[test]
+fn a_side_that_a_trim_has_cut_cannot_be_chosen() {
+    let (_dir, office, till) = fleet::pair();
+    office.put("shop/stock/milk", &Counter::new(40), "").unwrap();
+    office.sync(&till).unwrap();
+    office.delete("shop/stock/milk", "").unwrap();
+    // The consumer ends the trim between the deletion and the sale.
+    catch_up(&office).unwrap();
+    sell(&till, 1);
+    office.sync(&till).unwrap();
+    office.space("shop").trim(ALL).unwrap();
+    let conflict = office.conflicts("").unwrap().remove(0);
+    assert!(conflict.others[0].is_partial);
+    assert!(matches!(office.settle(&conflict, &conflict.others[0], ""), Err(Error::PartialSide(_))));
+}
+
+#[test]
 fn history_and_export_begin_at_the_trim() {
     let store = Store::in_memory("office").unwrap();
     store.put("shop/stock/milk", &Counter::new(10), "delivery").unwrap();

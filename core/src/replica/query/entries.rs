@@ -86,7 +86,7 @@ impl Replica {
         self.held().select_entries(Some(namespace), prefix, labels)
     }
 
-    /// Returns the entries, deleted or not, whose names begin with `prefix` and that have conflicts, by name.
+    /// Returns the entries, deleted or not, whose names begin with `prefix` and that may have conflicts, by name.
     pub fn conflicted_entries(&self, namespace: &str, prefix: &str) -> Result<Vec<Document>, StoreError> {
         self.held().conflicted_entries(Some(namespace), prefix)
     }

@@ -1,9 +1,10 @@
 //! Conflicts: the places at which concurrent writes differ, and settling them.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use driftless_core::document::{DELETED_PATH, DocumentState, Stamp};
-use driftless_core::event::Operation;
+use driftless_core::event::{Event, Operation};
 use driftless_core::json::pointer;
 use driftless_core::name::Document;
 use driftless_core::replica::{EntryCommit, EntryWrite, HistoryEntry, Replica};
@@ -51,6 +52,8 @@ pub struct Side {
     pub reason: String,
     /// The time by the writer's clock.
     pub time: SystemTime,
+    /// Whether a trim has dropped the value that this side edited, so that `value` holds only parts of it at most.
+    pub is_partial: bool,
     stamp: Stamp,
     stored: Option<Node>,
 }
@@ -65,7 +68,8 @@ impl Store {
 
     /// Ends a conflict by giving its field the value of one side, which may bring a deleted entry back.
     ///
-    /// Fails with [`Error::StaleConflict`] if the field has been written since the conflict was listed.
+    /// Fails with [`Error::StaleConflict`] if the field has been written since the conflict was listed, and with
+    /// [`Error::PartialSide`] for a side that [is partial](Side::is_partial).
     pub fn settle(&self, conflict: &Conflict, side: &Side, reason: &str) -> Result<(), Error> {
         block_on(self.settle_in(Mode::Blocking, conflict, side, reason))
     }
@@ -107,6 +111,9 @@ impl Store {
                 .chain(&now.others)
                 .find(|side| side.stamp == stamp)
                 .ok_or_else(stale)?;
+            if side.is_partial {
+                return Err(Error::PartialSide(conflict.key.clone()));
+            }
             let mut pending = Pending::new(finder.entry);
             if now.path.starts_with(LABELS) {
                 return settle_label(
@@ -159,11 +166,13 @@ struct Finder<'a> {
     codec: &'a Codec,
     entry: Entry,
     history: Option<Vec<HistoryEntry>>,
+    /// The edits whose whole value the history no longer has.
+    partial: Vec<Stamp>,
 }
 
 impl<'a> Finder<'a> {
     fn new(replica: &'a Replica, codec: &'a Codec, document: Document) -> Result<Self, Error> {
-        Ok(Self { replica, codec, entry: Entry::load(replica, document)?, history: None })
+        Ok(Self { replica, codec, entry: Entry::load(replica, document)?, history: None, partial: vec![] })
     }
 
     fn conflicts(&mut self) -> Result<Vec<Conflict>, Error> {
@@ -171,13 +180,15 @@ impl<'a> Finder<'a> {
         if let Some(deletion) = state.values(DELETED_PATH).first() {
             let edits =
                 state.registers().filter(|(path, _)| *path != DELETED_PATH).flat_map(|(_, values)| values);
-            let Some(edit) = edits.map(|stamped| stamped.stamp).max() else { return Ok(vec![]) };
-            let others = vec![(edit, self.edited(edit, &[])?)];
-            return Ok(vec![self.conflict(ROOT, (deletion.stamp, None), others)]);
+            let edited = self.edited(&edits.map(|stamped| stamped.stamp).collect(), &[])?;
+            return Ok(Vec::from_iter(
+                edited.map(|side| self.conflict(ROOT, (deletion.stamp, None), vec![side])),
+            ));
         }
         let shown = Shown::of(&state);
         let mut conflicts = Vec::from_iter(self.invalid_merge(shown.root.as_ref())?);
         if conflicts.is_empty() {
+            conflicts.extend(self.edits_of_predecessor(shown.root.as_ref())?);
             for contest in &shown.contests {
                 conflicts.push(self.contested(contest, shown.root.as_ref())?);
             }
@@ -206,16 +217,41 @@ impl<'a> Finder<'a> {
         Ok(sides.next().map(|shown| self.conflict(ROOT, shown, sides.collect())))
     }
 
+    /// Returns the conflict of an entry that was deleted and created again with edits that had seen neither.
+    fn edits_of_predecessor(&mut self, merged: Option<&Node>) -> Result<Option<Conflict>, Error> {
+        let state = self.entry.state.clone();
+        if state.incarnation() < 2 || state.heads().len() < 2 {
+            return Ok(None);
+        }
+        let heads = self
+            .history()?
+            .iter()
+            .filter(|row| row.effect.is_effective() && state.heads().contains(&row.event.id()));
+        let (earlier, present): (Vec<_>, Vec<_>) =
+            heads.map(|row| &row.event).partition(|event| event.header().incarnation < state.incarnation());
+        let deletes =
+            |event: &Event| event.operations().iter().any(|operation| operation.path() == DELETED_PATH);
+        let edits = earlier
+            .into_iter()
+            .filter(|event| !event.is_snapshot() && !deletes(event))
+            .map(|event| Stamp::of(event));
+        let (edits, shown) = (edits.collect(), present.into_iter().map(|event| Stamp::of(event)).max());
+        let sides = shown.zip(self.edited(&edits, &[])?);
+        Ok(sides.map(|(shown, edited)| self.conflict(ROOT, (shown, merged.cloned()), vec![edited])))
+    }
+
     fn contested(&mut self, contest: &Contest, root: Option<&Node>) -> Result<Conflict, Error> {
         let keys = field_keys(&contest.path).unwrap_or_default();
         let mut others = vec![];
+        let mut edits = BTreeSet::new();
         for (stamp, loser) in &contest.losers {
-            others.push(match loser {
-                Loser::Value(node) => (*stamp, Some(node.clone())),
-                Loser::Removal => (*stamp, None),
-                Loser::Edit => (*stamp, self.edited(*stamp, &keys)?),
-            });
+            match loser {
+                Loser::Value(node) => others.push((*stamp, Some(node.clone()))),
+                Loser::Removal => others.push((*stamp, None)),
+                Loser::Edit => drop(edits.insert(*stamp)),
+            }
         }
+        others.extend(self.edited(&edits, &keys)?);
         let shown = root.and_then(|root| root.at(&keys)).cloned();
         let mut conflict = self.conflict(&contest.path, (contest.winner, shown), others);
         // The offset of a counter means nothing by itself, so each side shows the value that it gives the counter.
@@ -229,20 +265,27 @@ impl<'a> Finder<'a> {
         Ok(conflict)
     }
 
-    /// Returns the value at a path as the writer of an edit left it.
+    /// Returns the one side that some edits form: the latest of them, and their merged value at a path.
     ///
-    /// If trimming has removed that past, it returns the parts that the edit wrote.
-    fn edited(&mut self, edit: Stamp, keys: &[String]) -> Result<Option<Node>, Error> {
+    /// If trimming has removed their past, the side is partial.
+    fn edited(
+        &mut self,
+        edits: &BTreeSet<Stamp>,
+        keys: &[String],
+    ) -> Result<Option<(Stamp, Option<Node>)>, Error> {
+        let Some(latest) = edits.last().copied() else { return Ok(None) };
         let state = self.entry.state.clone();
         let history = self.history()?;
         // A large write ends with the last of its continuations.
-        let mut parts = history.iter().skip_while(|row| row.event.id() != edit.id);
-        let last = parts
-            .next()
-            .map(|first| parts.take_while(|row| row.event.continues_write()).last().unwrap_or(first));
-        let past =
-            last.and_then(|row| state_after(history, &[row.event.id()]).ok()).filter(DocumentState::is_live);
-        Ok(Shown::of(past.as_ref().unwrap_or(&state)).root.and_then(|root| root.at(keys).cloned()))
+        let writes = history.chunk_by(|_, next| next.event.continues_write());
+        let writes = writes.filter(|write| write.iter().any(|row| edits.contains(&Stamp::of(&row.event))));
+        let ends: Vec<_> = writes.map(|write| write[write.len() - 1].event.id()).collect();
+        let past = state_after(history, &ends).ok().filter(DocumentState::is_live);
+        self.partial.extend(past.is_none().then_some(latest));
+        Ok(Some((
+            latest,
+            Shown::of(past.as_ref().unwrap_or(&state)).root.and_then(|root| root.at(keys).cloned()),
+        )))
     }
 
     fn history(&mut self) -> Result<&[HistoryEntry], Error> {
@@ -265,6 +308,7 @@ impl<'a> Finder<'a> {
                 by,
                 reason,
                 time: time_at(time_ms),
+                is_partial: self.partial.contains(&stamp),
                 stamp,
                 stored,
             }

@@ -1,7 +1,7 @@
 //! A string that several stores edit concurrently. [`crate::value::text`] has its stored form.
 
 use std::fmt;
-use std::ops::{Bound, Deref, RangeBounds};
+use std::ops::{Bound, Deref, Range, RangeBounds};
 
 use serde::de::{Deserializer, Error as _};
 use serde::{Deserialize, Serialize, Serializer};
@@ -18,6 +18,8 @@ const EDITS_MAX: usize = 1_000;
 const DELETED_BYTES_MAX: usize = 48 << 10;
 /// Most differing words for which an assignment is compared word by word. A larger one is a single replacement.
 const DIFF_WORDS_MAX: usize = 8_000;
+/// Most consecutive differing words that count as corrections of single words. More are one rewritten passage.
+const PAIRED_WORDS_MAX: usize = 3;
 
 /// A string whose concurrent edits merge character by character, as in a shared editor.
 ///
@@ -120,11 +122,22 @@ fn difference(old: &str, new: &str) -> Vec<Splice> {
         vec![(0..old_rest.len(), 0..new_rest.len())]
     } else {
         let changes = capture_diff_slices(Algorithm::Myers, old_rest, new_rest).into_iter();
-        changes.filter(|op| op.tag() != DiffTag::Equal).map(|op| (op.old_range(), op.new_range())).collect()
+        // Words that are replaced one for one are compared in pairs, which keeps the characters that they share.
+        let pairs = |(old, new): (Range<usize>, Range<usize>)| match old.len() == new.len() {
+            true if old.len() <= PAIRED_WORDS_MAX => {
+                old.zip(new).map(|(old, new)| (old..old + 1, new..new + 1)).collect()
+            }
+            _ => vec![(old, new)],
+        };
+        changes
+            .filter(|op| op.tag() != DiffTag::Equal)
+            .map(|op| (op.old_range(), op.new_range()))
+            .flat_map(pairs)
+            .collect()
     };
     let mut offsets = vec![0];
     old.iter().for_each(|word| offsets.push(offsets[offsets.len() - 1] + word.chars().count()));
-    let splice = |(from, to): (std::ops::Range<usize>, std::ops::Range<usize>)| {
+    let splice = |(from, to): (Range<usize>, Range<usize>)| {
         let [old, new] =
             [&old_rest[from.clone()], &new_rest[to]].map(|words| Vec::from_iter(words.concat().chars()));
         let head = old.iter().zip(&new).take_while(|(a, b)| a == b).count();

@@ -121,16 +121,22 @@ impl<T, V> Consumer<T, V> {
     }
 
     /// Empties the projection, and makes the consumer go on after `cursor`, usually [`Cursor::START`].
+    ///
+    /// It refuses an expired cursor, because the projection may be all that is left of trimmed events.
     pub fn reset(&self, cursor: Cursor) -> Result<(), Error> {
         block_on(self.reset_in(Mode::Blocking, Some(cursor)))
     }
 
     /// Keeps the projection, and makes the consumer go on after `cursor`.
+    ///
+    /// [`Space::oldest`](crate::Space::oldest) of a trimmed space only skips what is gone, so no event counts twice.
     pub fn seek(&self, cursor: Cursor) -> Result<(), Error> {
-        let id = self.id()?;
+        let (id, scope, space) = (self.id()?, self.log.space.scope()?, self.log.space.name.clone());
         self.store().write(move |home| {
-            let progress = Progress { cursor, ..load(home.replica(), &id)? };
-            save(home.replica_mut(), &id, progress, &Rows::new())
+            let stored = load(home.replica(), &id)?;
+            let cursor = stored.cursor.sought(cursor);
+            cursor.validate(home.replica(), &scope, &space)?;
+            save(home.replica_mut(), &id, Progress { cursor, ..stored }, &Rows::new())
         })?
     }
 
@@ -140,8 +146,9 @@ impl<T, V> Consumer<T, V> {
     }
 
     async fn reset_in(&self, mode: Mode, cursor: Option<Cursor>) -> Result<(), Error> {
-        let id = self.id()?;
+        let (id, scope, space) = (self.id()?, self.log.space.scope()?, self.log.space.name.clone());
         let reset = self.store().write_in(mode, move |home| {
+            cursor.map(|cursor| cursor.validate(home.replica(), &scope, &space)).transpose()?;
             let generation = load(home.replica(), &id)?.generation + 1;
             let replica = home.replica_mut();
             save(replica, &id, Progress { cursor: cursor.unwrap_or_default(), generation }, &Rows::new())?;
@@ -175,6 +182,7 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
     ///
     /// An error of the handler, or an event that is not a `T`, is returned after the events before it are committed.
     /// If the removal of a store withdraws events that are in the projection, the consumer rebuilds it from the start.
+    /// After a trim it cannot, and returns [`Error::Withdrawn`] until it is [reset](Consumer::reset) or [moved](Consumer::seek).
     /// One event may change up to 399 keys.
     pub fn catch_up(
         &self,
@@ -271,14 +279,10 @@ impl<T: DeserializeOwned, V: Serialize + DeserializeOwned> Consumer<T, V> {
             match self.run(mode, &mut handler, &mut count).await {
                 // Another run of this consumer has committed first.
                 Err(Error::Contended) => {}
-                Err(Error::Withdrawn(log)) => {
-                    let (scope, space) = (self.log.space.scope()?, self.log.space.name.clone());
-                    let replay = self
-                        .store()
-                        .read_in(mode, move |home| Cursor::START.page(home.replica(), &scope, &space));
-                    replay.await.map_err(|_| Error::Withdrawn(log))?;
-                    self.reset_in(mode, Some(Cursor::START)).await?;
-                }
+                Err(Error::Withdrawn(log)) => match self.reset_in(mode, Some(Cursor::START)).await {
+                    Err(Error::CursorExpired(_)) => return Err(Error::Withdrawn(log)),
+                    reset => reset?,
+                },
                 outcome => return outcome.map(|()| count),
             }
         }

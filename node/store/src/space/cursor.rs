@@ -50,7 +50,16 @@ impl Cursor {
 
     pub(crate) fn oldest(replica: &Replica, scope: &Scope) -> Self {
         // A store receives each writer's events after that writer's gap, so events may precede the last gap.
-        Self { trims: trims(replica, scope), ..Self::START }
+        Self::START.skip_trimmed(replica, scope)
+    }
+
+    pub(crate) fn skip_trimmed(self, replica: &Replica, scope: &Scope) -> Self {
+        Self { trims: trims(replica, scope), ..self }
+    }
+
+    /// Returns the cursor that a reader at `self` has after it seeks `wanted`. Accepting a trim repeats no event.
+    pub(crate) fn sought(self, wanted: Self) -> Self {
+        if wanted.position == 0 && wanted.trims != 0 { Self { trims: wanted.trims, ..self } } else { wanted }
     }
 
     pub(crate) fn latest(replica: &Replica, scope: &Scope) -> Result<Self, Error> {
@@ -67,8 +76,8 @@ impl Cursor {
         Ok(cursor.past_trims(replica, scope))
     }
 
-    /// Reads the next page of a space's scope.
-    pub(crate) fn page(mut self, replica: &Replica, scope: &Scope, space: &str) -> Result<Page, Error> {
+    /// Fails if the cursor has expired, or is not from this space at this store.
+    pub(crate) fn validate(self, replica: &Replica, scope: &Scope, space: &str) -> Result<(), Error> {
         let trimmed_through = replica.trimmed_through(scope);
         if self.read_through() < trimmed_through && self.trims != trims(replica, scope) {
             return Err(Error::CursorExpired(space.to_owned()));
@@ -77,6 +86,12 @@ impl Cursor {
         if at.map_or(self.position > trimmed_through, |row| check(replica, &row) != self.check) {
             return Err(Error::CursorUnknown(space.to_owned()));
         }
+        Ok(())
+    }
+
+    /// Reads the next page of a space's scope.
+    pub(crate) fn page(mut self, replica: &Replica, scope: &Scope, space: &str) -> Result<Page, Error> {
+        self.validate(replica, scope, space)?;
         let revocations = revocations(replica, scope);
         if std::mem::replace(&mut self.revocations, revocations) != revocations && self.position > 0 {
             let mut void = vec![];

@@ -30,7 +30,8 @@ impl Space {
     /// Drops the commits, log events and deleted keys that are older than `keep`, and compacts the store's files.
     ///
     /// Present values and conflicts stay, and so does what a consumer at this store has not read. Every other store
-    /// drops the same when it next syncs, and receives a snapshot of each entry that has lost a write.
+    /// drops the same when it next syncs, and receives a snapshot of each entry that was last written or
+    /// trimmed before the horizon, or has lost a write.
     ///
     /// Only the first store can do this, and only while no member runs release 0.2.0. Reads and writes of other
     /// threads go on between its steps.
@@ -47,6 +48,12 @@ impl Space {
     pub fn oldest(&self) -> Result<Cursor, Error> {
         let scope = self.scope()?;
         self.store.read(move |home| Cursor::oldest(home.replica(), &scope))
+    }
+
+    /// Returns a cursor that goes on where an expired one stopped, with the commits that trimming has left.
+    pub fn skip_trimmed(&self, cursor: Cursor) -> Result<Cursor, Error> {
+        let scope = self.scope()?;
+        self.store.read(move |home| cursor.skip_trimmed(home.replica(), &scope))
     }
 
     async fn trim_in(&self, mode: Mode, keep: Duration) -> Result<Trimmed, Error> {

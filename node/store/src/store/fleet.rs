@@ -15,7 +15,7 @@ impl Store {
     /// Both are writable, also while they are partitioned. Only the first store of a fleet can do this.
     pub fn replica(&self, dir: impl AsRef<Path>) -> Result<Self, Error> {
         let invitation = self.invite(name_of(dir.as_ref()))?;
-        let copy = Self::join(dir, &invitation)?;
+        let copy = self.shared.own.as_ref().ok_or(Error::OfNode)?.options.join(dir, &invitation)?;
         self.sync(&copy)?;
         Ok(copy)
     }

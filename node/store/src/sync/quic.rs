@@ -16,7 +16,10 @@ use std::time::Duration;
 
 use driftless_core::ids::Author;
 use driftless_sync::quic::{PING_EVERY, Side, client_config, endpoint_config, server_config, transport};
-use quinn::{Connection, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, TokioRuntime, VarInt};
+use quinn::{
+    Connection, ConnectionError, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, TokioRuntime,
+    VarInt,
+};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -39,6 +42,10 @@ const NAME: &str = "driftless-store";
 const CONNECTIONS_MAX: usize = 256;
 /// Time for a connection and its greeting.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The code with which a store closes the connection of one that is not a member of its fleet.
+const NOT_A_MEMBER: VarInt = VarInt::from_u32(1);
+/// Longest wait for the network's thread to end.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Silence after which a connection ends. It spans three pings.
 const IDLE_TIMEOUT_MS: u32 = 15_000;
 
@@ -215,8 +222,9 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // An ordinary drop of a runtime blocks, which async code must not do.
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        // The address is free only once the runtime has ended. Tokio panics if async code waits for that directly.
+        let Some(runtime) = self.runtime.take() else { return };
+        thread::scope(|scope| drop(scope.spawn(|| runtime.shutdown_timeout(SHUTDOWN_TIMEOUT))));
     }
 }
 
@@ -255,7 +263,17 @@ fn converse(
         greeted(peer);
     });
     waiting.abort();
-    connection.close(VarInt::from_u32(0), b"the exchange is over");
+    let is_refused = matches!(
+        connection.close_reason(),
+        Some(ConnectionError::ApplicationClosed(close)) if close.error_code == NOT_A_MEMBER
+    );
+    let code = if matches!(outcome, Err(Error::Stranger(_))) { NOT_A_MEMBER } else { VarInt::from_u32(0) };
+    connection.close(code, b"the exchange is over");
+    if is_refused {
+        return Err(Error::Stranger(
+            "the other store says that this one was removed, or is not of its fleet".to_owned(),
+        ));
+    }
     outcome
 }
 

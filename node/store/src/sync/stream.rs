@@ -152,7 +152,7 @@ impl Store {
             return Err(Error::Stranger("the other side does not hold the key that it names".to_owned()));
         }
         self.member()?.write(move |member| {
-            member.admit(&key, &peer.enrolment)?;
+            member.admit("the other store", &key, &peer.enrolment)?;
             member.publish_status(peer.capabilities.is_empty().then_some(&key))?;
             Ok(Peer { key, is_dialled: own.nonce.0 > peer.nonce.0, is_local: false })
         })?
