@@ -38,7 +38,7 @@ pub(crate) enum What {
     Merge,
     /// One reconciliation by vectors, rateless IBLT, negentropy and automerge's sync protocol.
     Compare,
-    /// The embedded store beside redb and automerge: durable writes, reads, merging, opening, memory, disk.
+    /// The embedded store beside redb and automerge: reads, durable writes, merging, memory, disk.
     Embedded,
     /// Time from a change on a hub until edges show it, over QUIC.
     Visible,

@@ -23,7 +23,7 @@ pub(crate) struct Options {
     /// Fifty edges on one disk delay each other, which those of a fleet do not.
     #[arg(long, global = true, value_name = "DIR")]
     edge_dir: Option<PathBuf>,
-    /// The engine for the stores of flash, reopen, soak and the edges of memory and rollouts: sled or redb; sled unless given.
+    /// The engine for the stores of embedded, flash, reopen, soak and the edges of memory and rollouts: sled or redb; sled unless given.
     #[arg(long, global = true, value_name = "ENGINE")]
     pub(crate) store: Option<StoreEngine>,
     /// The driftless binary whose memory is measured, such as target/dist/driftless; the one beside this program

@@ -20,7 +20,7 @@ use super::ask::{ANY, answer};
 use super::workload;
 use crate::measurements::join::corpus;
 use crate::measurements::swarm::parts;
-use crate::measurements::{reopen, soak};
+use crate::measurements::{embedded, reopen, soak};
 
 /// The sites for which a token for many edges is valid: all that [`crate::rig::fleet::site`] names.
 const SITES: &str = "store-*";
@@ -54,6 +54,16 @@ pub(crate) enum Role {
         /// The store.
         dir: PathBuf,
     },
+    /// Scans the table of an embedded store, and reports the cost.
+    Scan {
+        /// The store.
+        dir: PathBuf,
+    },
+    /// Projects the log of an embedded store, and reports the cost.
+    Consume {
+        /// The store.
+        dir: PathBuf,
+    },
     /// Opens a store and reports the cost.
     Reopen {
         /// The store.
@@ -69,6 +79,10 @@ pub(crate) fn run(role: Role) -> anyhow::Result<()> {
         Role::Quic { dir } => runtime.block_on(parts::accept(&dir)),
         Role::Tls { count, dir } => runtime.block_on(answer(parts::handshakes(count, &dir)?)),
         Role::Look { key, dir } => runtime.block_on(answer(serde_json::to_value(soak::look(&dir, key)?)?)),
+        Role::Scan { dir } => runtime.block_on(answer(serde_json::to_value(embedded::memory::scan(&dir)?)?)),
+        Role::Consume { dir } => {
+            runtime.block_on(answer(serde_json::to_value(embedded::memory::consume(&dir)?)?))
+        }
         Role::Reopen { dir } => runtime.block_on(answer(reopen::open(&dir)?)),
     }
 }
