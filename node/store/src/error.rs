@@ -154,8 +154,11 @@ pub enum Error {
     /// The directory holds a store already.
     #[error("{} holds a store already: choose an empty directory", .0.display())]
     Occupied(PathBuf),
-    /// This store cannot admit others.
-    #[error("only the first store of a fleet admits others: call this there")]
+    /// The first store's directory may be a restored backup, which may not know of a later trim.
+    #[error("this directory was copied or restored: sync it with a store that is up to date before you trim")]
+    Restored,
+    /// This store cannot admit or remove others, or trim.
+    #[error("only the first store of a fleet admits others and trims: call this there")]
     NotTheFirst,
     /// The other side belongs to another fleet, or was removed from this one.
     #[error("{0}")]

@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod identity;
+mod restore;
 pub(crate) mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,8 @@ pub(crate) struct Member {
     acknowledged: BTreeMap<Author, BTreeMap<(Scope, ChainId), u64>>,
     watchers: Watchers,
     pub(crate) cache: Arc<ValueCache>,
+    /// The fingerprint of a directory that may be a restored backup, until a member has been heard.
+    unconfirmed_directory: Option<Vec<u8>>,
     /// Compaction failed. The store works on, and tries again after the next start.
     is_compaction_broken: bool,
 }
@@ -60,6 +63,7 @@ impl Member {
             exchanges: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             watchers: Watchers::default(),
+            unconfirmed_directory: None,
             is_compaction_broken: false,
         };
         if identity.enrolment.is_empty() {

@@ -10,6 +10,7 @@ mod stream;
 use pollster::block_on;
 
 use self::exchange::{Arrived, Peer, Turn};
+use crate::member::Member;
 use crate::{Error, Store};
 
 /// Time that passes for two stores once neither has anything to send. Timers then run out at once.
@@ -44,7 +45,8 @@ impl Store {
         };
         let (own, first) = Session::begin(self, peer(other, true)?)?;
         let (theirs, answer) = Session::begin(other, peer(self, false)?)?;
-        carry([&own, &theirs], [first, answer])
+        carry([&own, &theirs], [first, answer])?;
+        own.confirm_directory().and(theirs.confirm_directory())
     }
 }
 
@@ -58,6 +60,11 @@ impl<'a> Session<'a> {
     fn begin(store: &'a Store, peer: Peer) -> Result<(Self, Turn), Error> {
         let (number, turn) = store.member()?.write(move |member| member.begin(peer))??;
         Ok((Self { store, number }, turn))
+    }
+
+    /// Notes that the store has received all that its peer held.
+    fn confirm_directory(&self) -> Result<(), Error> {
+        Ok(self.store.member()?.write(Member::confirm_directory)??)
     }
 
     /// Queues a turn on the store's thread, and returns its result.

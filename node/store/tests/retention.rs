@@ -135,6 +135,33 @@ fn a_side_that_a_trim_has_cut_cannot_be_chosen() {
 }
 
 #[test]
+fn a_restored_first_store_syncs_before_it_trims() {
+    let transports: [fn(&Store, &Store); 3] =
+        [|a, b| a.sync(b).unwrap(), fleet::sync_over_thin_link, fleet::sync_by_files];
+    for sync in transports {
+        let dir = tempfile::tempdir().unwrap();
+        let [original, backup] = ["office", "backup"].map(|name| dir.path().join(name));
+        let till = Store::open(&original).unwrap().replica(dir.path().join("till")).unwrap();
+        fleet::copy(&original, &backup);
+        let office = Store::open(&original).unwrap();
+        sell(&till, 1);
+        sync(&office, &till);
+        drop(office);
+        let office = Store::open(&original).unwrap();
+        office.space("shop").trim(ALL).unwrap();
+        sync(&office, &till);
+
+        let restored = Store::open(&backup).unwrap();
+        sell(&restored, 2);
+        assert!(matches!(restored.space("shop").trim(ALL), Err(Error::Restored)));
+        sync(&restored, &till);
+        restored.space("shop").trim(ALL).unwrap();
+        sync(&restored, &till);
+        assert_eq!([milk(&restored), milk(&till)], [Some(-2); 2]);
+    }
+}
+
+#[test]
 fn history_and_export_begin_at_the_trim() {
     let store = Store::in_memory("office").unwrap();
     store.put("shop/stock/milk", &Counter::new(10), "delivery").unwrap();

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use driftless_core::testing::random::{Random, seeds};
-use driftless_store::Store;
+use driftless_store::{Error, Store};
 
 use self::dynamic::{Child, IS_OLDER, Value, set_root};
 use self::model::{Change, Edit, Rule, Unit, generate};
@@ -36,7 +36,9 @@ fn stores_read_what_the_model_says_for_any_type() {
                 2 => world.sync(at, other, fleet::sync_by_files),
                 3 => world.sync(at, other, fleet::sync_over_quic),
                 12 if seed % 2 == 1 => {
-                    drop(world.members[0].store.space("shop").trim(Duration::ZERO).unwrap())
+                    // A crash here leaves a copy of the directory.
+                    let trimmed = world.members[0].store.space("shop").trim(Duration::ZERO);
+                    assert!(matches!(trimmed, Ok(_) | Err(Error::Restored)), "seed {seed}: {trimmed:?}");
                 }
                 4..12 => world.sync(at, other, |a, b| a.sync(b).unwrap()),
                 _ => world.write(at),

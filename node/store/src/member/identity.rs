@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -123,6 +124,13 @@ impl Identity {
         };
         let malformed = |error: serde_json::Error| Error::Malformed { path, reason: error.to_string() };
         serde_json::from_slice(&text).map(Some).map_err(malformed)
+    }
+
+    /// Returns what tells the identity's file from a copy of it, also from one that has overwritten it.
+    pub(crate) fn fingerprint(dir: &Path) -> Result<Vec<u8>, Error> {
+        let path = dir.join(FILE);
+        let file = fs::metadata(&path).map_err(Error::file(&path))?;
+        Ok(format!("{} {}.{}", file.ino(), file.ctime(), file.ctime_nsec()).into_bytes())
     }
 
     /// Writes the identity durably. Only the user of the program can read it.

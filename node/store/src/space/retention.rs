@@ -9,6 +9,7 @@ use driftless_core::store::Rewriting;
 use pollster::block_on;
 
 use super::consumer;
+use crate::member::Member;
 use crate::origin::now_ms;
 use crate::store::Mode;
 use crate::{Cursor, Error, Space};
@@ -58,8 +59,9 @@ impl Space {
 
     async fn trim_in(&self, mode: Mode, keep: Duration) -> Result<Trimmed, Error> {
         let (store, scope) = (&self.store, self.scope()?);
-        store.identity()?.authority().ok_or(Error::NotTheFirst)?;
+        store.member()?.read(|member| member.authority())??;
         store.require(Capability::Retention)?;
+        store.member()?.read(Member::check_trim)??;
         let (now_ms, keep_ms) = (now_ms(), u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
         let prefix = format!("{}/{}/", store.names().namespace, self.name);
         let mut search = store

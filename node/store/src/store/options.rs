@@ -43,7 +43,7 @@ impl OpenOptions {
                 return Err(Error::Malformed { path: dir.join("identity.json"), reason });
             }
         };
-        start(disk, identity)
+        start(dir, disk, identity)
     }
 
     /// Does what [`Store::join`] does.
@@ -54,7 +54,7 @@ impl OpenOptions {
             return Err(Error::Occupied(dir.to_owned()));
         }
         invitation.0.keep(dir)?;
-        start(disk, invitation.0.clone())
+        start(dir, disk, invitation.0.clone())
     }
 
     /// Does what [`Store::open_or_join`] does.
@@ -73,9 +73,12 @@ impl OpenOptions {
     }
 }
 
-fn start(disk: DiskStore, identity: Identity) -> Result<Store, Error> {
+fn start(dir: &Path, disk: DiskStore, identity: Identity) -> Result<Store, Error> {
     let options = Store::options().engine(disk.engine());
-    Store::start(Box::new(disk), identity, options)
+    let (store, fingerprint) =
+        (Store::start(Box::new(disk), identity, options)?, Identity::fingerprint(dir)?);
+    store.member()?.write(move |member| member.note_directory(fingerprint))??;
+    Ok(store)
 }
 
 fn is_empty(disk: &DiskStore) -> Result<bool, Error> {

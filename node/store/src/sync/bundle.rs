@@ -62,6 +62,9 @@ impl Store {
             if read == 0 {
                 parts.finish()?;
                 return self.member()?.write(move |member| {
+                    if importer.head().is_some_and(|head| head.key != member.replica.author()) {
+                        member.confirm_directory()?;
+                    }
                     // A store of this release exports its status with everything else.
                     let is_older = |key: &_| {
                         member.roster.member(key).is_some_and(|it| it.spaces.is_none())

@@ -206,7 +206,10 @@ impl Session<'_> {
                 match message {
                     Message::Committed => continue,
                     Message::Frame(frame) => frames.push(frame),
-                    Message::Settled => heard = true,
+                    Message::Settled => {
+                        heard = true;
+                        self.confirm_directory()?;
+                    }
                     Message::Ended if until == Until::Ended || (told && heard) => return Ok(()),
                     Message::Ended => return Err(Error::Exchange("the other side has ended it".to_owned())),
                     Message::Broken(error) => return Err(broken(error)),
