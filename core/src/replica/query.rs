@@ -168,7 +168,9 @@ impl Replica {
     /// Documents with conflicts, by kind, namespace and name, without reading those that have none.
     pub fn conflicted(&self) -> Vec<Document> {
         let mut conflicted = self.held().catalog.conflicted();
-        conflicted.extend(or_logged(self.held().conflicted_entries(None, "")));
+        conflicted.extend(or_logged(
+            self.held().conflicted_entries(None, "", |state| !state.conflicts().is_empty()),
+        ));
         conflicted.sort_unstable();
         conflicted
     }

@@ -88,7 +88,7 @@ impl Replica {
 
     /// Returns the entries, deleted or not, whose names begin with `prefix` and that may have conflicts, by name.
     pub fn conflicted_entries(&self, namespace: &str, prefix: &str) -> Result<Vec<Document>, StoreError> {
-        self.held().conflicted_entries(Some(namespace), prefix)
+        self.held().conflicted_entries(Some(namespace), prefix, DocumentState::is_contested)
     }
 
     /// Returns up to `limit` live entries that follow a namespace and a name.

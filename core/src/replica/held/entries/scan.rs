@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::DirtyEntry;
 use super::record::{EntryRecord, Term};
+use crate::document::DocumentState;
 use crate::name::{Document, Kind, Scope, ScopeKind};
 use crate::replica::held::Held;
 use crate::replica::held::catalog::label_index::{LabelSelector, labels};
@@ -160,13 +161,14 @@ impl Held {
         })
     }
 
-    /// Returns the entries with a prefix that have conflicts, by namespace and name.
+    /// Returns the entries with a prefix whose state has a kind of conflict that the index covers, by namespace and name.
     pub(in crate::replica) fn conflicted_entries(
         &self,
         namespace: Option<&str>,
         prefix: &str,
+        is_conflicted: fn(&DocumentState) -> bool,
     ) -> Result<Vec<Document>, StoreError> {
-        self.look_up(Term::CONFLICT, namespace, prefix, &|record| record.state.is_contested())
+        self.look_up(Term::CONFLICT, namespace, prefix, &|record| is_conflicted(&record.state))
     }
 
     /// Returns the entries that match, among those that the index lists under a term and the dirty ones.
