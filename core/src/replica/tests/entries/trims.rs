@@ -251,7 +251,7 @@ fn step_trim(random: &mut Random, first: &mut Replica, running: &mut Option<Trim
     *running = (!is_done).then_some(trim);
 }
 
-/// Asserts that a trim invents no value, and loses one only to a concurrent write with a greater Lamport time.
+/// Asserts that a trim loses no value, and keeps none that a writer has read and overwritten.
 fn compare_with_twin(node: &Replica, key: &str, twin: &BTreeMap<EventId, Arc<Event>>, seed: u64) {
     let events: Vec<&Event> =
         twin.values().map(|event| &**event).filter(|event| event.header().document == entry(key)).collect();
@@ -266,20 +266,22 @@ fn compare_with_twin(node: &Replica, key: &str, twin: &BTreeMap<EventId, Arc<Eve
         return;
     }
     for (path, values) in trimmed.registers() {
-        assert!(
-            values.iter().all(|value| whole.values(path).contains(value)),
-            "seed {seed}: {key}{path} is invented"
-        );
+        // A writer that has a gap but not yet its snapshot follows the gap's values causally without having read them.
+        for extra in values.iter().filter(|value| !whole.values(path).contains(value)) {
+            let overwrites = |event: &&Event| {
+                let named = event.header().extensions.get(&crate::event::EXTENSION_OVERWRITES);
+                event.operations().iter().any(|op| op.path() == path)
+                    && named.is_some_and(|ids| ids.chunks(4).any(|id| *id == extra.stamp.id.0[..4]))
+            };
+            let is_dropped = node.held().trims.drops(&shop(), &twin[&extra.stamp.id]);
+            assert!(is_dropped && !events.iter().any(overwrites), "seed {seed}: {key}{path} is resurrected");
+        }
     }
     for (path, values) in whole.registers() {
-        for lost in values.iter().filter(|value| !trimmed.values(path).contains(value)) {
-            let overwrites = |event: &&Event| {
-                event.header().lamport > lost.stamp.lamport
-                    && event.operations().iter().any(|op| op.path() == path)
-            };
-            let is_dropped = node.held().trims.drops(&shop(), &twin[&lost.stamp.id]);
-            assert!(is_dropped && events.iter().any(overwrites), "seed {seed}: {key}{path} is lost");
-        }
+        assert!(
+            values.iter().all(|value| trimmed.values(path).contains(value)),
+            "seed {seed}: {key}{path} is lost"
+        );
     }
 }
 
