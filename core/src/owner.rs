@@ -132,7 +132,7 @@ impl<T: Commit> Reader<T> {
     pub fn try_write<R, F: FnOnce(&mut T) -> R>(&self, write: F) -> Result<Result<R, Stopped>, F> {
         let Some(place) = self.0.upgrade() else { return Ok(Err(Stopped)) };
         let Ok(mut guard) = place.try_lock() else { return Err(write) };
-        // The place is empty meanwhile, so that nobody sees a state that a panic left half written.
+        // The state is taken out of the lock meanwhile, so that no reader sees one that a panic left half written.
         let Some(mut state) = guard.take() else { return Ok(Err(Stopped)) };
         let result = write(&mut state);
         if let Err(error) = state.commit() {
