@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use sled::Serialize as _;
+use sled::{DiskPtr, Serialize as _};
 
 pub(super) const CONF_FILE: &str = "conf";
 pub(super) const BLOBS_DIR: &str = "blobs";
@@ -13,18 +13,62 @@ const SNAPSHOT_PREFIX: &str = "snap.";
 /// Extension of a snapshot until sled has synced it.
 const UNFINISHED: &str = "generating";
 
-/// Returns the LSN from which sled will replay its log: that of the newest valid snapshot, or 0.
-pub(super) fn snapshot_lsn(dir: &Path) -> io::Result<u64> {
-    snapshots(dir)?.iter().try_fold(0, |newest, path| Ok(newest.max(read_snapshot_lsn(path)?.unwrap_or(0))))
+/// A snapshot of sled's page table.
+#[derive(Debug, Default)]
+pub(super) struct Snapshot {
+    /// The LSN from which sled replays its log.
+    pub(super) lsn: u64,
+    /// For each page, the greatest offset in the log at which one of its fragments begins.
+    pub(super) offsets: Vec<u64>,
+}
+
+impl Snapshot {
+    /// Returns the newest valid snapshot in a directory, or an empty one.
+    pub(super) fn newest(dir: &Path) -> io::Result<Self> {
+        let all = snapshots(dir)?.iter().map(|path| Self::read(path)).collect::<io::Result<Vec<_>>>()?;
+        Ok(all.into_iter().flatten().max_by_key(|snapshot| snapshot.lsn).unwrap_or_default())
+    }
+
+    /// Returns `None` if the file is incomplete or damaged.
+    fn read(path: &Path) -> io::Result<Option<Self>> {
+        // The length of the contents lies between them and the checksum.
+        Ok(without_crc(&fs::read(path)?, size_of::<u64>()).and_then(Self::parse))
+    }
+
+    fn parse(mut contents: &[u8]) -> Option<Self> {
+        if contents.len() < size_of::<i64>() {
+            return None;
+        }
+        let bytes = &mut contents;
+        let lsn = u64::try_from(Option::<i64>::deserialize(bytes).ok()??).ok()?;
+        let _active_segment = Option::<u64>::deserialize(bytes).ok()?;
+        let mut offsets = vec![];
+        while !bytes.is_empty() {
+            // A page begins with its number of fragments. A free one has 0, and a pointer without a size.
+            let (fragments, mut offset) = (u8::deserialize(bytes).ok()?, 0);
+            for _ in 0..fragments.max(1) {
+                let (_lsn, DiskPtr::Inline(at) | DiskPtr::Blob(at, _)) =
+                    <(i64, DiskPtr)>::deserialize(bytes).ok()?;
+                if fragments > 0 {
+                    let _size = u64::deserialize(bytes).ok()?;
+                }
+                offset = offset.max(at);
+            }
+            offsets.push(offset);
+        }
+        Some(Self { lsn, offsets })
+    }
 }
 
 /// Completes or removes the files of an interrupted start, which sled would report as damage.
 pub(super) fn repair_interrupted_start(dir: &Path) -> io::Result<()> {
     for path in snapshots(dir)? {
         if path.extension().is_some_and(|extension| extension == UNFINISHED) {
-            match read_snapshot_lsn(&path)? {
+            match Snapshot::read(&path)? {
                 // Only the rename was lost. Sled may already have zeroed segments that the older snapshot needs.
-                Some(lsn) => fs::rename(&path, dir.join(format!("{SNAPSHOT_PREFIX}{lsn:016X}")))?,
+                Some(Snapshot { lsn, .. }) => {
+                    fs::rename(&path, dir.join(format!("{SNAPSHOT_PREFIX}{lsn:016X}")))?
+                }
                 None => fs::remove_file(&path)?,
             }
         }
@@ -43,15 +87,6 @@ fn snapshots(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let found =
         entries.iter().filter(|entry| entry.file_name().to_string_lossy().starts_with(SNAPSHOT_PREFIX));
     Ok(found.map(fs::DirEntry::path).collect())
-}
-
-/// Returns the LSN of a snapshot, or `None` if the file is incomplete or damaged.
-fn read_snapshot_lsn(path: &Path) -> io::Result<Option<u64>> {
-    let bytes = fs::read(path)?;
-    // The contents begin with the LSN. Their length lies between them and the checksum.
-    let contents =
-        without_crc(&bytes, size_of::<u64>()).filter(|contents| contents.len() >= size_of::<i64>());
-    Ok(contents.and_then(|mut contents| u64::try_from(Option::<i64>::deserialize(&mut contents).ok()??).ok()))
 }
 
 /// Returns the contents of a file that ends with `unchecked_bytes` and a matching CRC-32.

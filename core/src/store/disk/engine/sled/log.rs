@@ -10,16 +10,16 @@
 //! | segment | CRC-32, its LSN, the LSN that was durable when it began; then messages |
 //! | message | CRC-32, kind, then as varints: length, segment number, page; then the body |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use sled::{MAX_MSG_HEADER_LEN, SEG_HEADER_LEN, Serialize as _};
 
-use super::files::{BLOBS_DIR, snapshot_lsn};
+use super::files::{BLOBS_DIR, Snapshot};
 use super::{LOG_FILE, SEGMENT_BYTES};
 use crate::store::disk::engine::{Inspection, VisitRecoverable};
 
@@ -27,6 +27,8 @@ const SEGMENT: u64 = SEGMENT_BYTES as u64;
 /// Kinds of message: the padding that ends a segment, and pointers to files in `blobs/`.
 const KIND_PADDING: u8 = 2;
 const KINDS_BLOB: [u8; 3] = [7, 9, 11];
+/// Kinds of message that replace or free a whole page. The higher ones only amend a page.
+const KINDS_WHOLE_PAGE: RangeInclusive<u8> = 4..=9;
 
 /// Inspects the log in a directory, and visits the messages that recovery would reach, newest segment first.
 ///
@@ -34,11 +36,17 @@ const KINDS_BLOB: [u8; 3] = [7, 9, 11];
 /// visitor continues.
 pub(in super::super) fn inspect(dir: &Path, visit: &mut VisitRecoverable<'_>) -> io::Result<Inspection> {
     let log = Log::open(dir)?;
-    let snapshot = snapshot_lsn(dir)?;
+    let Snapshot { lsn: snapshot, offsets } = Snapshot::newest(dir)?;
     let replay_start = snapshot / SEGMENT * SEGMENT;
     let tail_start = replay_start.max(log.durable_lsn / SEGMENT * SEGMENT);
 
-    let tail_end = log.contiguous_end(tail_start)?;
+    let in_file = (0..).zip(&offsets).filter(|(_, offset)| **offset < log.file_bytes);
+    let mut pages: BTreeSet<u64> = in_file.map(|(page, _)| page).collect();
+    let mut note_page = |message: &Message<'_>| {
+        pages.extend(KINDS_WHOLE_PAGE.contains(&message.kind).then_some(message.page));
+    };
+
+    let tail_end = log.contiguous_end(tail_start, &mut note_page)?;
     // Without the first segment of its tail, sled replays nothing.
     let end = if tail_end == tail_start { replay_start } else { tail_end };
     let mut inspection = Inspection { is_truncated: end < snapshot, unreadable: vec![] };
@@ -48,7 +56,7 @@ pub(in super::super) fn inspect(dir: &Path, visit: &mut VisitRecoverable<'_>) ->
     }
 
     for (&lsn, &offset) in log.segments.range(replay_start..tail_start) {
-        if log.read_segment(lsn, offset, &mut |_| ())? < SEGMENT {
+        if log.read_segment(lsn, offset, &mut note_page)? < SEGMENT {
             inspection.unreadable.push(offset..offset + SEGMENT);
         }
     }
@@ -59,12 +67,17 @@ pub(in super::super) fn inspect(dir: &Path, visit: &mut VisitRecoverable<'_>) ->
             inspection.unreadable.push(offset..offset + SEGMENT);
         }
     }
+    // Sled numbers its pages without gaps. A missing one shows that a segment is lost, but not which.
+    let page_count = pages.last().map_or(0, |last| last + 1).max(offsets.len() as u64);
+    if inspection.unreadable.is_empty() && (pages.len() as u64) < page_count {
+        inspection.unreadable.push(0..log.file_bytes);
+    }
 
     let mut flow = ControlFlow::Continue(());
     for (&lsn, &offset) in log.segments.range(..end).rev() {
-        log.read_segment(lsn, offset, &mut |body| {
+        log.read_segment(lsn, offset, &mut |message| {
             if flow.is_continue() {
-                flow = visit(body);
+                flow = visit(message.body);
             }
         })?;
         if flow.is_break() {
@@ -105,18 +118,18 @@ impl<'a> Log<'a> {
         Ok(log)
     }
 
-    /// Returns the LSN of the first gap at or after the start of a segment.
-    fn contiguous_end(&self, start: u64) -> io::Result<u64> {
+    /// Visits the messages from the start of a segment up to the first gap, and returns the LSN of that.
+    fn contiguous_end(&self, start: u64, visit: &mut dyn FnMut(&Message<'_>)) -> io::Result<u64> {
         let mut end = start;
         // No segment begins at the end of an incomplete one.
         while let Some(&offset) = self.segments.get(&end) {
-            end += self.read_segment(end, offset, &mut |_| ())?;
+            end += self.read_segment(end, offset, visit)?;
         }
         Ok(end)
     }
 
     /// Visits a segment's messages up to the first invalid one, and returns the number of valid bytes.
-    fn read_segment(&self, lsn: u64, offset: u64, visit: &mut dyn FnMut(&[u8])) -> io::Result<u64> {
+    fn read_segment(&self, lsn: u64, offset: u64, visit: &mut dyn FnMut(&Message<'_>)) -> io::Result<u64> {
         let mut bytes = self.read(offset, SEGMENT)?;
         let file_end = bytes.len();
         bytes.resize(SEGMENT_BYTES, 0);
@@ -127,7 +140,7 @@ impl<'a> Log<'a> {
                     if message.kind == KIND_PADDING {
                         break;
                     }
-                    visit(message.body);
+                    visit(&message);
                     at += message.bytes;
                 }
                 _ => return Ok(at as u64),
@@ -169,6 +182,7 @@ fn segment_header(bytes: &[u8]) -> Option<(u64, u64)> {
 
 struct Message<'a> {
     kind: u8,
+    page: u64,
     body: &'a [u8],
     /// Length with the header.
     bytes: usize,
@@ -180,7 +194,7 @@ impl<'a> Message<'a> {
         let (crc, checked) = bytes.split_first_chunk()?;
         let (&kind, mut rest) = checked.split_first()?;
         let mut varint = || u64::deserialize(&mut rest).ok();
-        let (length, number, _page) = (varint()?, varint()?, varint()?);
+        let (length, number, page) = (varint()?, varint()?, varint()?);
         let header = &checked[..checked.len() - rest.len()];
         let body =
             rest.get(..usize::try_from(length).ok()?).filter(|_| kind != 0 && number == segment_number)?;
@@ -188,6 +202,6 @@ impl<'a> Message<'a> {
         hasher.update(body);
         hasher.update(header);
         let bytes = crc.len() + header.len() + body.len();
-        (!u32::from_le_bytes(*crc) == hasher.finalize()).then_some(Self { kind, body, bytes })
+        (!u32::from_le_bytes(*crc) == hasher.finalize()).then_some(Self { kind, page, body, bytes })
     }
 }
