@@ -40,6 +40,7 @@ impl Documents {
             Err(error) => return Err(error),
         };
         let is_applied = !is_waiting && self.apply_to_entry(&scope, event, position)?;
+        self.held.entries.catch_ups.note(event);
         let record = self.held.change_entry(document, position)?;
         record.is_log = event.is_append() && (record.is_log || record.positions.is_empty());
         record.positions.push(position);
@@ -71,7 +72,7 @@ impl Documents {
         if self.held.trims.is_active_snapshot(scope, event) {
             return Ok(false);
         }
-        let window = self.held.entries.windows.take(document, self.held.authority.version());
+        let window = self.held.entries.catch_ups.take_window(document, self.held.authority.version());
         let record = self.held.change_entry(document, position)?;
         let is_log = record.is_log && event.is_append();
         let is_regular = is_log || !record.is_irregular;
@@ -101,7 +102,7 @@ impl Documents {
         let state = Arc::make_mut(&mut self.held.change_entry(document, position)?.state);
         let is_applied = state.apply_within(&mut window, event, effect).is_ok();
         if is_applied && window.serves(state) {
-            self.held.entries.windows.keep(document, window);
+            self.held.entries.catch_ups.keep_window(document, window);
         }
         Ok(is_applied)
     }
@@ -117,7 +118,7 @@ impl Documents {
         let record = self.held.entry_record(document)?;
         let Some(record) = record.filter(|record| !record.state.heads().is_empty()) else { return Ok(None) };
         let mut search = MergeBase::new(&record.state, event, previous);
-        self.held.visit_entry_back(document, &mut |earlier, _| {
+        self.held.visit_entry_back(document, u64::MAX, &mut |earlier, _| {
             search.visit(earlier, self.held.authority.effect_of(earlier));
             if search.is_done() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;

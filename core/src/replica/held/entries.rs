@@ -4,10 +4,10 @@
 //! in the store is the source of truth. Memory holds the records that changed since they were written, and bounded
 //! caches. All records and indexes here are projections of the log.
 
+mod catch_up;
 mod positions;
 mod record;
 mod scan;
-mod windows;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,9 +20,9 @@ use crate::replica::held::Held;
 use crate::replica::held::catalog::scope::{ENTRY_RECORD_VERSION, INVALID_SCOPE_RECORD};
 use crate::store::keys::{self, EntryIndex};
 use crate::store::{BATCH_KEYS_MAX, Batch, Store, StoreError, VALUE_BYTES_MAX};
+use catch_up::CatchUps;
 use positions::GroupCache;
 use record::{ChainNumbers, Term};
-use windows::Windows;
 
 pub(in crate::replica) use record::EntryRecord;
 pub(in crate::replica) use scan::NameRange;
@@ -43,7 +43,7 @@ pub(in crate::replica) struct EntryTable {
     clean: RefCell<RecordCache>,
     groups: RefCell<GroupCache>,
     chains: BTreeMap<Scope, ChainNumbers>,
-    pub(in crate::replica) windows: Windows,
+    pub(in crate::replica) catch_ups: CatchUps,
 }
 
 /// An entry that is newer than its stored record.
@@ -92,7 +92,7 @@ impl EntryTable {
         if scope.is_entries() {
             self.dirty.retain(|document, _| document.scope() != *scope);
             self.chains.remove(scope);
-            self.windows = Windows::default();
+            self.catch_ups = CatchUps::default();
             self.drop_caches();
         }
     }
@@ -217,7 +217,7 @@ impl Held {
             dirty.is_reindexed |= earlier.is_reindexed;
         }
         self.entries.clean.get_mut().records.remove(document);
-        self.entries.windows.remove(document);
+        self.entries.catch_ups.remove(document);
         self.entries.dirty.insert(document.clone(), dirty);
         Ok(())
     }

@@ -1,7 +1,6 @@
 //! The replica checks events while it merges them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::document::Past;
@@ -14,9 +13,6 @@ use crate::replica::held::Held;
 use crate::replica::merge::{RefusalReason, Want};
 use crate::store::StoreError;
 
-/// Most events of one entry whose Lamport times a call keeps because a lookup passed them.
-const PASSED_EVENTS_MAX: usize = 1 << 16;
-
 /// One call knows this of documents.
 ///
 /// The replica checks events against these facts, and keeps them up to date as it takes events. An event may build on
@@ -26,7 +22,7 @@ pub(in crate::replica) struct Known {
     to_come: BTreeMap<Scope, BTreeSet<Document>>,
     facts: BTreeMap<Document, Facts>,
     lamports: BTreeMap<Document, BTreeMap<EventId, u64>>,
-    /// Events found good in this call, which may not be in the log yet, and those that lookups in the index passed.
+    /// Events found good in this call, which may not be in the log yet.
     recent: BTreeMap<Document, BTreeMap<EventId, u64>>,
     /// What was noted of the group that is being checked: its events, and the facts before each.
     noted: Vec<(Document, EventId, Option<Facts>)>,
@@ -136,21 +132,18 @@ impl Known {
 
     /// Looks up Lamport times in an entry's events, newest first. Returns `None` if a scan may find more.
     fn indexed(
-        &mut self,
+        &self,
         document: &Document,
         events: &[EventId],
         held: &Held,
     ) -> Result<Option<Vec<Option<u64>>>, StoreError> {
-        let recent = self.recent.entry(document.clone()).or_default();
-        let mut wanted: BTreeSet<&EventId> = events.iter().filter(|id| !recent.contains_key(id)).collect();
-        let is_indexed = held.visit_entry_back(document, &mut |event, _| {
-            if wanted.remove(&event.id()) || recent.len() < PASSED_EVENTS_MAX {
-                recent.insert(event.id(), event.header().lamport);
-            }
-            if wanted.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-        let is_final = wanted.is_empty() || (is_indexed && held.past(document) == Past::Trimmed);
-        Ok(is_final.then(|| events.iter().map(|id| recent.get(id).copied()).collect()))
+        let recent = |id: &EventId| self.recent.get(document)?.get(id).copied();
+        let wanted: Vec<EventId> = events.iter().filter(|id| recent(id).is_none()).copied().collect();
+        let (found, is_indexed) = held.entry_lamports(document, &wanted)?;
+        let is_final =
+            found.iter().all(Option::is_some) || (is_indexed && held.past(document) == Past::Trimmed);
+        let mut found = found.into_iter();
+        Ok(is_final.then(|| events.iter().map(|id| recent(id).or_else(|| found.next()?)).collect()))
     }
 
     fn scan(&mut self, document: &Document, held: &Held) -> Result<(), StoreError> {

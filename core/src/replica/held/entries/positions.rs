@@ -144,10 +144,11 @@ impl GroupCache {
 }
 
 impl Held {
-    /// Visits the events of an entry, newest first, staged ones included. Returns false if the index is wrong.
+    /// Visits an entry's events before a position, newest first and with staged ones. Returns false if the index is wrong.
     pub(in crate::replica) fn visit_entry_back(
         &self,
         document: &Document,
+        end: u64,
         visit: &mut VisitEvent<'_>,
     ) -> Result<bool, StoreError> {
         let record = match self.entry_record(document) {
@@ -160,7 +161,7 @@ impl Held {
         let (mut positions, mut left) = (&record.positions.recent, record.positions.spilled);
         let mut overflow;
         loop {
-            for position in positions.iter().rev() {
+            for position in positions.iter().rev().filter(|position| **position < end) {
                 if *position < self.trims.kept_from(&scope) {
                     return Ok(true);
                 }
@@ -186,7 +187,7 @@ impl Held {
         document: &Document,
     ) -> Result<Option<Vec<HistoryEntry>>, StoreError> {
         let mut history = vec![];
-        let is_valid = self.visit_entry_back(document, &mut |event, position| {
+        let is_valid = self.visit_entry_back(document, u64::MAX, &mut |event, position| {
             let effect = self.authority.effect_of(event);
             history.push(HistoryEntry { event: Arc::clone(event), effect, position });
             ControlFlow::Continue(())
@@ -206,24 +207,6 @@ impl Held {
         let mut needed = heads.chain(history.iter().flat_map(|row| &row.event.header().dependencies));
         let is_complete = needed.all(|id| ids.contains(id));
         Ok(is_complete.then_some(history))
-    }
-
-    /// Returns whether an entry has events with all these ids.
-    pub(in crate::replica) fn has_entry_events(
-        &self,
-        document: &Document,
-        ids: &[EventId],
-    ) -> Result<bool, StoreError> {
-        let record = self.entry_record(document)?;
-        let heads = record.as_ref().map_or(&[][..], |record| record.state.heads());
-        let mut wanted: BTreeSet<&EventId> = ids.iter().filter(|id| !heads.contains(id)).collect();
-        if !wanted.is_empty() {
-            self.visit_entry_back(document, &mut |event, _| {
-                wanted.remove(&event.id());
-                if wanted.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })?;
-        }
-        Ok(wanted.is_empty())
     }
 
     /// Returns the entries whose records are unreadable, or lack an event of this record of the log.

@@ -85,6 +85,35 @@ fn a_concurrent_change_reads_no_more_after_a_long_history() {
     assert!(one.held().indexed_history(&entry("milk")).unwrap().is_some());
 }
 
+/// The till hears of the office's events with a lag, so each of its own builds on one far back in the office's log.
+#[test]
+fn a_catch_up_in_many_batches_reads_the_concurrent_events_once() {
+    let reads_for = |sales: usize| {
+        let mut nodes = stores(2);
+        let [office, till] = nodes.get_disjoint_mut([0, 1]).unwrap();
+        let sell = |node: &mut Replica, path: &str, sale: usize| {
+            stage(node, vec![("milk", vec![set(path, sale)]), ("log", vec![Operation::append(0, "1")])]);
+            node.commit().unwrap();
+        };
+        let records = |node: &Replica| node.log(&shop(), 0, usize::MAX).unwrap().entries;
+        (0..sales).for_each(|sale| sell(office, "/spec/office", sale));
+        for (sale, record) in records(office).iter().take(sales / 4).enumerate() {
+            till.merge(&[&record.bytes]).unwrap();
+            sell(till, "/spec/till", sale);
+        }
+        office.settle().unwrap();
+        let before = office.store().reads().records;
+        for record in records(till) {
+            office.documents.held.entries.drop_caches();
+            assert_eq!(office.merge(&[&record.bytes]).unwrap().wanted, []);
+        }
+        assert_eq!(*state(office, "milk").values("/spec/till")[0].value, (sales / 4 - 1).to_string());
+        office.store().reads().records - before
+    };
+    let [few, many] = [100, 400].map(reads_for);
+    assert!(many <= 5 * few, "{few} and {many} records");
+}
+
 #[test]
 fn lost_and_damaged_records_are_mended_by_a_scrub() {
     let mut node = filled(4);
