@@ -97,7 +97,7 @@ pub enum Past {
     Whole,
     /// An author retired boots. Their events are gone, even without a covering checkpoint.
     Closed,
-    /// A trim dropped events of an entry. The newest snapshot with effect stands for them.
+    /// A trim dropped events of an entry. The latest snapshots with effect stand for them.
     Trimmed,
 }
 

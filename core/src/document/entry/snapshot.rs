@@ -3,13 +3,19 @@
 //! A snapshot depends on all heads of its entry. Its values keep their stamps, origins and transaction marks. A
 //! large state takes several consecutive events of one group. Only the fleet's authority writes snapshots.
 //!
+//! An authority that was restored from a backup can write a snapshot that is concurrent with an earlier one. So each
+//! has a *causal context*, the last event of each chain that it includes, and two merge as dotted version vectors do.
+//!
 //! ```text
 //! extension = epoch varint | number of parts that follow, varint | a part of the packed state
 //! ```
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::document::causal_order::History;
 use crate::document::role::Role;
-use crate::document::{Chains, DocumentState, Kept};
+use crate::document::{Chains, DocumentState, Kept, Origin, Stamp};
 use crate::event::codec::{Reader, Writer};
 use crate::event::{EXTENSION_CREATION, EXTENSION_SNAPSHOT, Event};
 use crate::name::Kind;
@@ -18,6 +24,8 @@ use crate::name::Kind;
 const PART_BYTES: usize = 60 << 10;
 /// Most bytes of the packed state in one group.
 pub(crate) const SNAPSHOT_BYTES_MAX: usize = 8 * PART_BYTES;
+/// Most chains of a snapshot's causal context that the next one inherits. Each takes some 50 bytes.
+const INHERITED_CHAINS_MAX: usize = 1_024;
 
 /// The extension of one event of a snapshot.
 struct Part<'e> {
@@ -59,10 +67,9 @@ impl Event {
 impl DocumentState {
     /// Returns the extensions of the events of a snapshot, or the size of a state that is too large for one.
     pub(crate) fn to_snapshot(&self, epoch: u64) -> Result<Vec<Vec<u8>>, usize> {
-        // The events that remain say what the heads and chains are.
-        let (heads, seen, kept) = (vec![], Chains::default(), Kept::default());
+        // The events that remain say what the heads are.
         let mut packed = Writer::default();
-        Self { heads, seen, kept, lamport: 0, ..self.clone() }.pack(&mut packed);
+        Self { heads: vec![], kept: Kept::default(), lamport: 0, ..self.clone() }.pack(&mut packed);
         if packed.bytes.len() > SNAPSHOT_BYTES_MAX {
             return Err(packed.bytes.len());
         }
@@ -77,21 +84,90 @@ impl DocumentState {
         };
         Ok(parts.zip(following).map(extension).collect())
     }
+
+    /// Returns the part of a snapshot's causal context that later states keep.
+    ///
+    /// Beyond the limit, that is what the values need. A concurrent snapshot can then bring overwritten values back.
+    pub(super) fn inherited_context(&self) -> Chains {
+        if self.seen().len() <= INHERITED_CHAINS_MAX {
+            return self.seen.clone();
+        }
+        self.origins.values().map(|referred| (referred.origin.chain, referred.origin.author_seq)).collect()
+    }
+
+    /// Returns whether an event is in the causal context.
+    pub(super) fn includes(&self, origin: &Origin) -> bool {
+        self.has_executed(&origin.chain, origin.author_seq)
+    }
+
+    /// Merges the states of two concurrent snapshots. The result has more origins than it needs, and unsorted values.
+    pub(super) fn merged_with(&self, other: &Self) -> Self {
+        let seen = self.seen().iter().chain(other.seen()).copied().collect();
+        if self.incarnation != other.incarnation {
+            let higher = if self.incarnation > other.incarnation { self } else { other };
+            return Self { seen, ..higher.clone() };
+        }
+        let sides = [self, other];
+        Self {
+            seen,
+            incarnation: self.incarnation,
+            first: self.first.into_iter().chain(other.first).min(),
+            last: self.last.max(other.last),
+            spec_changes: self.spec_changes.max(other.spec_changes),
+            registers: merged_writes(sides, |state| &state.registers, |value| value.stamp),
+            removals: merged_writes(sides, |state| &state.removals, |stamp| *stamp),
+            origins: self.origins.clone().into_iter().chain(other.origins.clone()).collect(),
+            ..Self::default()
+        }
+    }
 }
 
-/// Returns the state in the newest complete snapshot that has effect, and the step of its last event.
-pub(super) fn newest(history: &History<'_>) -> Option<(usize, DocumentState)> {
+/// Returns the writes that both sides have, and those of one side that the other has not seen.
+fn merged_writes<W: Clone + PartialEq>(
+    [one, other]: [&DocumentState; 2],
+    writes_of: impl Fn(&DocumentState) -> &BTreeMap<Arc<str>, Vec<W>>,
+    stamp_of: impl Fn(&W) -> Stamp,
+) -> BTreeMap<Arc<str>, Vec<W>> {
+    let mut merged: BTreeMap<Arc<str>, Vec<W>> = BTreeMap::new();
+    for (own, other) in [(one, other), (other, one)] {
+        for (path, write) in
+            writes_of(own).iter().flat_map(|(path, all)| all.iter().map(move |it| (path, it)))
+        {
+            let is_in = |all: &BTreeMap<_, Vec<W>>| all.get(path).is_some_and(|all| all.contains(write));
+            let is_seen = own.origin(&stamp_of(write).id).is_some_and(|origin| other.includes(origin));
+            if (is_in(writes_of(other)) || !is_seen) && !is_in(&merged) {
+                merged.entry(Arc::clone(path)).or_default().push(write.clone());
+            }
+        }
+    }
+    merged
+}
+
+/// Returns the complete snapshots with effect that no other includes: the step of the last event, and the state.
+pub(super) fn latest(history: &History<'_>) -> Vec<(usize, DocumentState)> {
+    let mut latest: Vec<(usize, DocumentState)> = vec![];
+    for (step, header) in history.steps.iter().map(|step| step.event.header()).enumerate().rev() {
+        if !latest.iter().any(|(_, state)| state.has_executed(&header.chain, header.author_seq))
+            && let Some(state) = ending_at(history, step)
+        {
+            // A trim may have dropped the events that put an earlier snapshot before this one.
+            latest.retain(|(other, _)| !state.includes(&Origin::of(history.steps[*other].event)));
+            latest.push((step, state));
+        }
+    }
+    latest
+}
+
+/// Returns the state in the snapshot whose last event is at a step, if it is complete and has effect.
+fn ending_at(history: &History<'_>, mut step: usize) -> Option<DocumentState> {
     let part = |step: usize| {
         Part::of(history.steps[step].event).filter(|_| history.steps[step].role == Role::Snapshot)
     };
-    let ends = (0..history.steps.len())
-        .filter_map(|step| Some((part(step).filter(|part| part.following == 0)?, step)));
-    let (end, last) = ends.max_by_key(|(part, step)| (part.epoch, history.steps[*step].stamp))?;
-    let (mut parts, mut step) = (vec![end.bytes], last);
+    let mut parts = vec![part(step).filter(|part| part.following == 0)?.bytes];
     while history.steps[step].event.continues_write() {
         step = *history.steps[step].dependencies.first()?;
         parts.push(part(step)?.bytes);
     }
     parts.reverse();
-    Some((last, DocumentState::unpack(&mut Reader::new(&parts.concat())).ok()?))
+    DocumentState::unpack(&mut Reader::new(&parts.concat())).ok()
 }

@@ -1,4 +1,4 @@
-//! Rebuilds an entry from the events that a trim has left: its newest snapshot, and the events that this has not seen.
+//! Rebuilds an entry from the events that a trim has left: its latest snapshots, and the events that these have not seen.
 //!
 //! A writer that was offline during the trim builds on events that are gone. Two rules replace what these events
 //! would have said:
@@ -26,10 +26,12 @@ use crate::ids::EventId;
 /// The causal graph of the remaining events.
 struct Graph<'h, 'e> {
     steps: &'h [Step<'e>],
-    /// The step of the newest snapshot, and the state in it.
-    snapshot: Option<(usize, DocumentState)>,
+    /// The steps of the latest snapshots, and the states in them. Only a restored authority leaves several.
+    snapshots: Vec<(usize, DocumentState)>,
+    /// Their merged state.
+    base: Option<DocumentState>,
     clocks: Clocks,
-    /// For each step, the greatest Lamport time of the dropped events that it has seen.
+    /// For each step, the greatest Lamport time of the dropped events that it has seen without a snapshot.
     seen_dropped: Vec<u64>,
     /// For each step, the incarnation that it belongs to, or 0 if that was dropped.
     incarnations: Vec<u32>,
@@ -61,14 +63,16 @@ impl DocumentState {
 
 impl<'h, 'e> Graph<'h, 'e> {
     fn new(history: &'h History<'e>) -> Self {
-        let (steps, snapshot) = (&history.steps[..], snapshot::newest(history));
-        let mut graph =
-            Self { steps, snapshot, clocks: Clocks::default(), seen_dropped: vec![], incarnations: vec![] };
+        let (steps, snapshots) = (&history.steps[..], snapshot::latest(history));
+        let base =
+            snapshots.iter().map(|(_, state)| state.clone()).reduce(|all, next| all.merged_with(&next));
+        let clocks = Clocks::default();
+        let mut graph = Self { steps, snapshots, base, clocks, seen_dropped: vec![], incarnations: vec![] };
         for (index, step) in steps.iter().enumerate() {
             graph.clocks.add(&step.dependencies, usize::MAX).expect("the lanes have no limit");
-            let (seen_dropped, incarnation) = match &graph.snapshot {
-                Some((snapshot, state)) if *snapshot == index => (u64::MAX, state.incarnation),
-                _ => {
+            let (seen_dropped, incarnation) = match graph.snapshots.iter().find(|(at, _)| *at == index) {
+                Some((_, state)) => (0, state.incarnation),
+                None => {
                     let own =
                         if has_dropped_dependency(step) { step.stamp.lamport.saturating_sub(1) } else { 0 };
                     let inherited = step.dependencies.iter().map(|step| graph.seen_dropped[*step]);
@@ -94,10 +98,10 @@ impl<'h, 'e> Graph<'h, 'e> {
         }
         let is_higher = |other: usize| named > self.steps[other].event.header().incarnation;
         let creates = step.event.is_creation() || (!is_cut_off && dependencies.clone().all(is_higher));
-        let of_dropped = match &self.snapshot {
+        let of_dropped = match &self.base {
             // The deletion before a creation precedes the snapshot's incarnation, unless that is deleted too.
-            Some((_, state)) if is_cut_off && creates => state.incarnation - u32::from(state.is_live()),
-            Some((_, state)) if is_cut_off && named == state.incarnation => named,
+            Some(state) if is_cut_off && creates => state.incarnation - u32::from(state.is_live()),
+            Some(state) if is_cut_off && named == state.incarnation => named,
             _ => 0,
         };
         let inherited = dependencies.map(|step| self.incarnations[step]).fold(of_dropped, u32::max);
@@ -108,14 +112,14 @@ impl<'h, 'e> Graph<'h, 'e> {
         self.incarnations[step] == self.steps[step].event.header().incarnation
     }
 
-    /// Returns the registers, origins and incarnation, without heads and counts.
+    /// Returns the registers, origins, incarnation and inherited causal context, without heads and counts.
     fn state(&self) -> DocumentState {
-        let is_covered =
-            |step: usize| self.snapshot.as_ref().is_some_and(|(at, _)| self.clocks.has_seen(*at, step));
+        let is_covered = |step: usize| self.snapshots.iter().any(|(at, _)| self.clocks.has_seen(*at, step));
         let executed = (0..self.steps.len())
             .filter(|step| self.steps[*step].role == Role::Operations && !is_covered(*step));
         let empty = DocumentState::default();
-        let base = self.snapshot.as_ref().map_or(&empty, |(_, state)| state);
+        let base = self.base.as_ref().unwrap_or(&empty);
+        let seen = base.inherited_context();
         let incarnation =
             executed.clone().map(|step| self.incarnations[step]).fold(base.incarnation, u32::max);
         let base = if base.incarnation == incarnation { base } else { &empty };
@@ -125,6 +129,7 @@ impl<'h, 'e> Graph<'h, 'e> {
         let first = stamps.clone().chain(base.first).min();
         let later = shown.iter().map(|step| &self.steps[*step]).filter(|step| Some(step.stamp) != first);
         let mut state = DocumentState {
+            seen,
             incarnation,
             first,
             last: stamps.chain(base.last).max(),
@@ -162,9 +167,15 @@ impl<'h, 'e> Graph<'h, 'e> {
             );
         }
         for index in shown.iter().copied() {
-            let named = self.overwritten_by(index).filter(|_| self.seen_dropped[index] < u64::MAX);
+            let named = self.overwritten_by(index);
+            let is_in_snapshot = |write: &Write| {
+                let mut seen = self.snapshots.iter().filter(|(at, _)| self.clocks.has_seen(index, *at));
+                base.origin(&write.stamp.id)
+                    .is_some_and(|origin| seen.any(|(_, state)| state.includes(origin)))
+            };
             let has_seen = |write: &Write| match (write.step, named) {
                 (Some(earlier), _) => self.clocks.has_seen(index, earlier),
+                (None, _) if is_in_snapshot(write) => true,
                 (None, Some(ids)) => ids.chunks(4).any(|id| *id == write.stamp.id.0[..4]),
                 (None, None) => write.stamp.lamport <= self.seen_dropped[index],
             };

@@ -4,7 +4,7 @@
 //! accepts gaps up to the statement's *horizon*, and events whose dependencies are missing. Once it also holds the
 //! snapshots, it *activates* the trim: the snapshots count, and no event up to the horizon does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ const EPOCH_PATH: &str = "/spec/epoch";
 /// What the register of each chain begins with. `AUTHOR.BOOT` follows.
 const CHAINS_PATH: &str = "/spec/chains/";
 
-/// The authority's announcement of a trim. It supersedes those with a smaller epoch.
+/// The authority's announcement of a trim. It includes the earlier ones, and concurrent ones merge to their maximum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::replica) struct TrimStatement {
     pub(in crate::replica) epoch: u64,
@@ -65,15 +65,19 @@ impl TrimStatement {
 
     fn read(document: &Document, state: &DocumentState) -> Option<(Scope, Self)> {
         let (namespace, collection) = document.name().strip_prefix(NAME_PREFIX)?.split_once('.')?;
-        let epoch = state.values(EPOCH_PATH).first().filter(|_| state.is_live())?.value.parse().ok()?;
+        let epochs = state.values(EPOCH_PATH).iter().filter_map(|epoch| epoch.value.parse().ok());
+        let epoch = epochs.max().filter(|_| state.is_live())?;
         let mut statement = Self { epoch, horizon: Vector::default(), end: BTreeMap::new() };
         for (path, values) in state.registers_from(CHAINS_PATH) {
             let (author, boot) = path[CHAINS_PATH.len()..].split_once('.')?;
             let chain = ChainId { author: author.parse().ok()?, boot: boot.parse().ok()? };
-            let (end, seq, id): (u64, u64, Option<String>) = serde_json::from_str(&values[0].value).ok()?;
-            statement.end.insert(chain, end.max(seq));
-            if let Some(id) = id {
-                statement.horizon.advance(chain, Head { seq, id: id.parse().ok()? });
+            for value in values {
+                let (end, seq, id): (u64, u64, Option<String>) = serde_json::from_str(&value.value).ok()?;
+                let greatest = statement.end.entry(chain).or_default();
+                *greatest = end.max(seq).max(*greatest);
+                if let Some(id) = id {
+                    statement.horizon.advance(chain, Head { seq, id: id.parse().ok()? });
+                }
             }
         }
         Some((Scope::entries(namespace, collection), statement))
@@ -85,6 +89,8 @@ impl TrimStatement {
 pub(in crate::replica) struct Trims {
     statements: BTreeMap<Scope, TrimStatement>,
     progress: BTreeMap<Scope, Progress>,
+    /// The scopes whose statement goes beyond their active trim.
+    pending: BTreeSet<Scope>,
 }
 
 /// The local state of a scope's trim, which has a record of its own.
@@ -130,8 +136,29 @@ impl Progress {
 impl Trims {
     /// Reads the statement in a document, if it has one.
     pub(in crate::replica) fn learn(&mut self, document: &Document, state: &DocumentState) {
-        if document.kind() == Kind::Setting {
-            self.statements.extend(TrimStatement::read(document, state));
+        if document.kind() == Kind::Setting
+            && let Some((scope, statement)) = TrimStatement::read(document, state)
+        {
+            self.statements.insert(scope.clone(), statement);
+            self.update_pending(&scope);
+        }
+    }
+
+    /// Returns whether a scope's statement is not active yet, because some of its snapshots have yet to arrive.
+    pub(in crate::replica) fn is_pending(&self, scope: &Scope) -> bool {
+        self.pending.contains(scope)
+    }
+
+    fn update_pending(&mut self, scope: &Scope) {
+        let Some(statement) = self.statements.get(scope) else { return };
+        let is_active = self.progress.get(scope).is_some_and(|progress| {
+            statement.epoch <= progress.epoch
+                && statement.horizon.iter().all(|(chain, head)| head.seq <= progress.horizon_seq(&chain))
+        });
+        if is_active {
+            self.pending.remove(scope);
+        } else {
+            self.pending.insert(scope.clone());
         }
     }
 
@@ -214,6 +241,7 @@ impl Trims {
 
     pub(super) fn forget(&mut self, scope: &Scope) {
         self.progress.remove(scope);
+        self.update_pending(scope);
     }
 }
 
@@ -234,6 +262,7 @@ impl Held {
             };
             let progress = stored.and_then(|bytes| decode_record(ENTRY_RECORD_VERSION, &bytes).ok());
             self.trims.progress.extend(progress.map(|progress| (scope.clone(), progress)));
+            self.trims.update_pending(scope);
         }
         Ok(())
     }
@@ -263,7 +292,7 @@ impl Held {
         let is_due = |(scope, statement): &(&Scope, &TrimStatement)| {
             let is_held =
                 |vector: &Vector| statement.end.iter().all(|(chain, seq)| vector.covers(chain, *seq));
-            statement.epoch > self.trims.epoch(scope)
+            self.trims.is_pending(scope)
                 && self.catalog.scope(scope).is_some_and(|state| is_held(&state.vector))
         };
         self.trims.statements.iter().find(is_due).map(|(scope, _)| scope)
@@ -280,7 +309,10 @@ impl Held {
         let horizon = self.trims.horizon(scope).iter().collect();
         let progress = self.trims.progress.entry(scope.clone()).or_default();
         let pass = Some(Pass { after: 0, until: self.log.position(), is_final: false });
-        *progress = Progress { epoch, horizon, pass, is_unwritten: true, ..*progress };
+        *progress =
+            Progress { epoch: epoch.max(progress.epoch), horizon, pass, is_unwritten: true, ..*progress };
+        self.trims.update_pending(scope);
+        self.entries.catch_ups = Default::default();
         self.write_trims()
     }
 
@@ -320,7 +352,7 @@ impl Held {
         progress: &mut Progress,
         is_final: bool,
     ) -> Result<Vec<Entry>, StoreError> {
-        let (mut kept, mut gaps) = (vec![], std::collections::BTreeSet::new());
+        let (mut kept, mut gaps) = (vec![], BTreeSet::new());
         for entry in entries.iter().rev() {
             let horizon_seq = progress.horizon_seq(&entry.chain);
             if entry.last_seq > horizon_seq {

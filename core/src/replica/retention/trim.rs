@@ -68,8 +68,9 @@ impl Replica {
 
     /// Does a bounded part of a trim, which the caller commits. Other writes and merges may come between steps.
     ///
-    /// Returns true once the statement is staged, or if earlier trims have left nothing to trim. Each replica then
-    /// drops the events in [`Replica::execute_outdated`]. Fails if events or records of the scope are damaged.
+    /// Returns true once the statement is staged. Each replica then drops the events in [`Replica::execute_outdated`].
+    /// It also returns true, without a statement, if earlier trims have left nothing to trim, or if an earlier one is
+    /// [pending](Replica::is_trim_pending). Fails if events or records of the scope are damaged.
     pub fn trim_step(&mut self, trim: &mut Trim, by: &str, time_ms: u64) -> Result<bool, WriteError> {
         self.check_writable()?;
         if matches!(trim.phase, Phase::Done) {
@@ -79,6 +80,10 @@ impl Replica {
         if self.outdated() > 0 {
             self.execute_outdated()?;
             return Ok(false);
+        }
+        if self.is_trim_pending(&trim.scope) {
+            trim.phase = Phase::Done;
+            return Ok(true);
         }
         if self.held().has_holes(&trim.scope) {
             let reason =
@@ -113,6 +118,11 @@ impl Replica {
     /// Returns the number of the last trim of a scope that has taken effect here, or 0.
     pub fn trim_epoch(&self, scope: &Scope) -> u64 {
         self.held().trims.epoch(scope)
+    }
+
+    /// Returns whether a trim of a scope is announced, and some of its snapshots have yet to arrive.
+    pub fn is_trim_pending(&self, scope: &Scope) -> bool {
+        self.held().trims.is_pending(scope)
     }
 
     /// Iterates over the scopes for which the authority has announced a trim.
@@ -206,11 +216,10 @@ impl Replica {
         let held = self.held().catalog.scope(&trim.scope).into_iter().flat_map(|state| state.vector.iter());
         let end =
             held.filter(|(chain, _)| !chain.is_closing()).map(|(chain, head)| (chain, head.last_place()));
-        let statement = TrimStatement {
-            epoch: self.next_epoch(&trim.scope),
-            horizon: trim.horizon.clone(),
-            end: end.collect(),
-        };
+        // A restored authority may have learnt of an earlier trim since it chose the horizon.
+        let mut horizon = self.held().trims.horizon(&trim.scope);
+        horizon.join(&trim.horizon);
+        let statement = TrimStatement { epoch: self.next_epoch(&trim.scope), horizon, end: end.collect() };
         let state = self.documents.load(&document)?.unwrap_or_default();
         let incarnation = state.incarnation() + u32::from(!state.is_live());
         let draft = Draft {

@@ -1,7 +1,7 @@
 //! Notices that the first store may have been restored from a backup.
 //!
-//! Such a store may not know of a trim that it made after the backup. Two trims that have not seen each other lose
-//! the writes that only one of them covers, so it has to hear from a member before it trims again.
+//! Such a store may not know of a trim that it made after the backup. Its snapshots would bring back the keys that
+//! this trim has dropped, so it has to hear from a member before it trims again.
 
 use driftless_core::store::StoreError;
 

@@ -88,6 +88,7 @@ impl Space {
             return Ok(found);
         }
 
+        let epoch = self.trim_epoch(mode).await?;
         let mut trim =
             store.write_in(mode, move |home| Ok(home.replica_mut().begin_trim(&scope, through)?)).await?;
         let mut is_done = false;
@@ -99,8 +100,21 @@ impl Space {
             });
             (trim, is_done) = step.await?;
         }
+        if self.trim_epoch(mode).await? == epoch {
+            return Ok(Trimmed { writes: 0, ..found });
+        }
         self.compact(mode).await?;
         Ok(found)
+    }
+
+    /// Returns the number of the last trim that has taken effect. Fails while a restored store is still receiving one.
+    async fn trim_epoch(&self, mode: Mode) -> Result<u64, Error> {
+        let scope = self.scope()?;
+        let epoch = self.store.read_in(mode, move |home| match home.replica() {
+            replica if replica.is_trim_pending(&scope) => Err(Error::Restored),
+            replica => Ok(replica.trim_epoch(&scope)),
+        });
+        epoch.await
     }
 
     /// Copies the live records to new files, which returns the space of the dropped ones to the file system.

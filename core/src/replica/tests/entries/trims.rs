@@ -1,6 +1,6 @@
 //! Trims: what they drop, and what becomes of the writes of a store that was offline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::properties::{KEYS, assert_rebuilt, converge, crashed, deliver_some, edit};
@@ -105,6 +105,36 @@ fn a_write_beside_a_snapshot_gives_one_state_in_any_order_of_arrival() {
 }
 
 #[test]
+fn trims_that_have_not_seen_each_other_merge() {
+    let mut nodes = stores(3);
+    let [first, till, newcomer] = nodes.get_disjoint_mut([0, 1, 2]).unwrap();
+    write(first, "milk", ["a", "b", "c", "d"].map(|field| set(&format!("/spec/{field}"), 0)).into());
+    let restored = &mut reopen(first.store().fork(), 1, 3);
+    for round in 1..3 {
+        write(first, "milk", vec![set("/spec/a", round), remove("/spec/c"), set("/spec/d", round)]);
+        trim(first, u64::MAX);
+    }
+    sync(first, till);
+    write(restored, "milk", vec![set("/spec/b", 3), set("/spec/d", 3)]);
+    write(restored, "tea", vec![set("/spec/a", 3)]);
+    trim(restored, u64::MAX);
+
+    sync(restored, till);
+    sync(till, restored);
+    sync(till, newcomer);
+
+    for node in [&*restored, &*till, &*newcomer] {
+        assert_eq!(shown(node, "milk"), ["/spec/a=2", "/spec/b=3", "/spec/d=2"]);
+        assert_eq!(
+            state(node, "milk").conflicts().iter().map(|it| &*it.path).collect::<Vec<_>>(),
+            ["/spec/d"]
+        );
+        assert_eq!(shown(node, "tea"), ["/spec/a=3"]);
+        assert_sound(node);
+    }
+}
+
+#[test]
 fn a_large_entry_takes_a_snapshot_of_several_events() {
     let mut nodes = stores(2);
     let [first, newcomer] = nodes.get_disjoint_mut([0, 1]).unwrap();
@@ -201,15 +231,23 @@ fn a_trimmed_scope_survives_the_loss_of_its_records() {
 }
 
 /// The twin is the set of all events that were ever written, as a fleet without trims would hold it.
+///
+/// In every second story, the second store is replaced by a copy of the first, and both trim.
 #[test]
 fn trimmed_fleets_converge_and_agree_with_an_untrimmed_twin() {
     for seed in seeds(64) {
         let random = &mut Random::new(seed);
-        let (mut nodes, mut running, mut twin) = (stores(4), None, BTreeMap::new());
+        let (mut nodes, mut running, mut twin) = (stores(4), [None, None], BTreeMap::new());
+        let (mut numbers, mut partial) = ([1, 2, 3], BTreeSet::new());
         let (sync_per_mille, keys) = (random.within(150..500), random.within(1..4));
         for step in 0..150 {
             let at = random.below(3) as usize;
-            if random.chance(sync_per_mille) {
+            let is_pending = nodes[at].is_trim_pending(&shop());
+            if step == 40 && seed % 2 == 1 {
+                let [second, last] = nodes.get_disjoint_mut([1, 3]).unwrap();
+                sync(second, last);
+                (nodes[1], numbers[1]) = (reopen(nodes[0].store().fork(), 1, 10 + step), 1);
+            } else if random.chance(sync_per_mille) {
                 // The third store is offline for the middle of the story.
                 let from = (at + random.within(1..3) as usize) % 3;
                 if !(50..120).contains(&step) || from.max(at) < 2 {
@@ -217,10 +255,11 @@ fn trimmed_fleets_converge_and_agree_with_an_untrimmed_twin() {
                     deliver_some(random, from, to);
                 }
             } else if random.chance(250) {
-                step_trim(random, &mut nodes[0], &mut running);
+                let at = if numbers[at] == 1 { at } else { 0 };
+                step_trim(random, &mut nodes[at], &mut running[at]);
             } else if random.chance(60) {
-                nodes[at] = reopen(crashed(random, &nodes[at]), at as u16 + 1, 10 + step);
-                running = running.filter(|_| at > 0);
+                nodes[at] = reopen(crashed(random, &nodes[at]), numbers[at], 10 + step);
+                running.get_mut(at).map(Option::take);
             } else if random.chance(150) {
                 nodes[at].execute_outdated().unwrap();
             } else {
@@ -229,7 +268,10 @@ fn trimmed_fleets_converge_and_agree_with_an_untrimmed_twin() {
             for node in &mut nodes[..3] {
                 node.commit().unwrap();
                 let events = node.events(&shop(), 0, usize::MAX).unwrap().entries;
-                twin.extend(events.into_iter().map(|row| (row.event.id(), row.event)));
+                for event in events.into_iter().map(|row| row.event) {
+                    let id = event.id();
+                    partial.extend((twin.insert(id, event).is_none() && is_pending).then_some(id));
+                }
             }
             assert_rebuilt(&nodes[at], seed);
         }
@@ -239,7 +281,7 @@ fn trimmed_fleets_converge_and_agree_with_an_untrimmed_twin() {
             KEYS.iter()
                 .for_each(|key| assert_eq!(state(node, key), state(&nodes[0], key), "seed {seed}, {key}"));
         }
-        KEYS.iter().for_each(|key| compare_with_twin(&nodes[0], key, &twin, seed));
+        KEYS.iter().for_each(|key| compare_with_twin(&nodes[0], key, &twin, &partial, seed));
         assert_sound(&nodes[random.below(4) as usize]);
     }
 }
@@ -251,8 +293,17 @@ fn step_trim(random: &mut Random, first: &mut Replica, running: &mut Option<Trim
     *running = (!is_done).then_some(trim);
 }
 
-/// Asserts that a trim loses no value, and keeps none that a writer has read and overwritten.
-fn compare_with_twin(node: &Replica, key: &str, twin: &BTreeMap<EventId, Arc<Event>>, seed: u64) {
+/// Asserts that an entry has the values of its twin.
+///
+/// The `partial` events were written while their store was receiving a trim. It may have had events that follow a
+/// dropped value, but not the snapshot with that value, which then stays as a conflict.
+fn compare_with_twin(
+    node: &Replica,
+    key: &str,
+    twin: &BTreeMap<EventId, Arc<Event>>,
+    partial: &BTreeSet<EventId>,
+    seed: u64,
+) {
     let events: Vec<&Event> =
         twin.values().map(|event| &**event).filter(|event| event.header().document == entry(key)).collect();
     let (trimmed, whole) = (
@@ -266,15 +317,15 @@ fn compare_with_twin(node: &Replica, key: &str, twin: &BTreeMap<EventId, Arc<Eve
         return;
     }
     for (path, values) in trimmed.registers() {
-        // A writer that has a gap but not yet its snapshot follows the gap's values causally without having read them.
         for extra in values.iter().filter(|value| !whole.values(path).contains(value)) {
             let overwrites = |event: &&Event| {
                 let named = event.header().extensions.get(&crate::event::EXTENSION_OVERWRITES);
                 event.operations().iter().any(|op| op.path() == path)
                     && named.is_some_and(|ids| ids.chunks(4).any(|id| *id == extra.stamp.id.0[..4]))
             };
-            let is_dropped = node.held().trims.drops(&shop(), &twin[&extra.stamp.id]);
-            assert!(is_dropped && !events.iter().any(overwrites), "seed {seed}: {key}{path} is resurrected");
+            let is_unread = node.held().trims.drops(&shop(), &twin[&extra.stamp.id])
+                && events.iter().any(|event| partial.contains(&event.id()));
+            assert!(is_unread && !events.iter().any(overwrites), "seed {seed}: {key}{path} is resurrected");
         }
     }
     for (path, values) in whole.registers() {
