@@ -7,6 +7,8 @@ pub(crate) mod exchange;
 pub(crate) mod quic;
 mod stream;
 
+use std::collections::VecDeque;
+
 use pollster::block_on;
 
 use self::exchange::{Arrived, Peer, Turn};
@@ -17,6 +19,8 @@ use crate::{Error, Store};
 const IDLE_MS: u64 = 1_000;
 /// Turns without anything to send after which two stores give up.
 const IDLE_TURNS_MAX: u32 = 8;
+/// Bytes of frames after which a turn takes no more: an eighth of the window.
+const TURN_BYTES: usize = 128 << 10;
 /// Why an exchange that does not lead to equal stores is given up.
 const UNSETTLED: &str = "one store does not accept all that the other one holds";
 
@@ -86,6 +90,7 @@ impl Drop for Session<'_> {
 /// Carries frames between two stores of this process, which take their turns in parallel, until both are settled.
 fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error> {
     let (mut now_ms, mut idle) = (0, 0);
+    let mut sent = [VecDeque::new(), VecDeque::new()];
     loop {
         if let Some(reason) = turns.iter_mut().find_map(|turn| turn.ended.take()) {
             return Err(Error::Exchange(reason));
@@ -96,12 +101,26 @@ fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error>
         if turns.iter().all(|turn| turn.is_settled) {
             return Ok(());
         }
-        let is_idle =
-            turns.iter().all(|turn| turn.frames.is_empty() && turn.next_ms.is_none_or(|at| at > now_ms));
+        sent.iter_mut().zip(&mut turns).for_each(|(sent, turn)| sent.extend(turn.frames.drain(..)));
+        let is_idle = sent.iter().all(VecDeque::is_empty)
+            && turns.iter().all(|turn| turn.next_ms.is_none_or(|at| at > now_ms));
         (now_ms, idle) = if is_idle { (now_ms + IDLE_MS, idle + 1) } else { (now_ms, 0) };
-        let [to_second, to_first] =
-            turns.map(|turn| Arrived { frames: turn.frames, is_peer_settled: turn.is_settled, now_ms });
+        let [to_second, to_first] = [0, 1].map(|side| {
+            let frames = next_frames(&mut sent[side]);
+            Arrived { frames, is_peer_settled: turns[side].is_settled && sent[side].is_empty(), now_ms }
+        });
         let (first, second) = (sessions[0].turn(to_first)?, sessions[1].turn(to_second)?);
         turns = [block_on(first)?, block_on(second)?];
     }
+}
+
+/// Takes the frames for one turn. If that were a whole window, each store would be idle while the other one merges.
+fn next_frames(sent: &mut VecDeque<Vec<u8>>) -> Vec<Vec<u8>> {
+    let mut bytes = 0;
+    let fits = |frame: &&Vec<u8>| {
+        bytes += frame.len();
+        bytes - frame.len() < TURN_BYTES
+    };
+    let count = sent.iter().take_while(fits).count();
+    sent.drain(..count).collect()
 }
