@@ -15,11 +15,14 @@ use crate::store::{Order, StoreError};
 
 /// Bytes that one step copies and flushes, unless a single entry is larger. A step takes some milliseconds.
 const STEP_BYTES: usize = 256 << 10;
+/// Smallest value whose key sled gets in advance. Each such value costs a read of its own when its page is loaded.
+const RESERVED_BYTES_MIN: usize = 1 << 10;
 
 /// A generation that compaction is filling.
 #[derive(Debug)]
 pub(super) struct Rewrite {
     to: Generation,
+    engine: StoreEngine,
     /// Key of the first entry that is not copied yet.
     next: Vec<u8>,
 }
@@ -32,7 +35,7 @@ impl Rewrite {
     ) -> Result<Rewrite, StoreError> {
         let dir = directory.next();
         Generation::found(&dir)?;
-        Ok(Rewrite { to: Generation::open(&dir, engine, options)?, next: record::head_key(b"") })
+        Ok(Rewrite { to: Generation::open(&dir, engine, options)?, engine, next: record::head_key(b"") })
     }
 
     /// Returns the live bytes of the copied records.
@@ -86,6 +89,15 @@ impl Rewrite {
             Some(Sizes { head_key: entry_key.clone(), before: 0, after })
         });
         let sizes: Vec<Sizes> = sizes.collect();
+        // Sled rewrites a page when it splits it, which writes each value three times. With the keys in place, it is once.
+        if self.engine == StoreEngine::Sled {
+            let large = part
+                .iter()
+                .filter(|(_, value)| value.as_ref().is_some_and(|it| it.len() >= RESERVED_BYTES_MIN));
+            let reserved: Vec<Change> =
+                large.map(|(entry_key, _)| (entry_key.clone(), Some(vec![]))).collect();
+            self.to.fill(&reserved, &[])?;
+        }
         self.to.fill(&part, &sizes)?;
         self.to.flush()
     }

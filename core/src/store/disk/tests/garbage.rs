@@ -17,3 +17,17 @@ fn a_store_is_not_compacted_again_for_little() {
     (0..4).for_each(|_| put(&mut store, "till", &[8; 4_000]));
     assert_ne!(store.rewrite(false).unwrap(), Rewriting::Idle);
 }
+
+#[test]
+fn compaction_writes_large_values_once() {
+    let (_dir, mut store) = new(StoreEngine::Sled);
+    (0..1_000).for_each(|run| put(&mut store, &format!("run-{run:04}"), &[7; 4_000]));
+    store.flush().unwrap();
+
+    while store.rewrite(true).unwrap() != Rewriting::Done {}
+
+    store.wait_for_retired();
+    let space = store.space();
+    assert!(space.disk_bytes < 2 * space.live_bytes, "{space:?}");
+    assert_eq!(store.get(b"run-0999").unwrap().unwrap(), [7; 4_000]);
+}
