@@ -431,7 +431,7 @@ impl DocumentState {
     ) -> Result<Self, RebuildError> {
         match past {
             Past::Whole | Past::Closed => replay::rebuild(events, past),
-            Past::Trimmed => Self::rebuild_trimmed(events).map(|(state, _)| state),
+            Past::Trimmed => entry::Replay::of(events).map(|replay| replay.state()),
         }
     }
 

@@ -17,6 +17,7 @@ use super::{DocumentState, Effect, NeedsHistory, Referred, Stamp, Stamped};
 use crate::event::{Event, Operation};
 
 pub(crate) use snapshot::SNAPSHOT_BYTES_MAX;
+pub(crate) use trimmed::Replay;
 pub(crate) use window::{MergeBase, Window};
 
 /// The stamp and origin of a removal.

@@ -145,6 +145,7 @@ impl Documents {
 
     /// The replica has to execute a document from all its events, because of what happened at `position`.
     pub(super) fn rebuild(&mut self, document: &Document, position: u64) {
+        self.held.entries.catch_ups.remove(document);
         self.projection.rebuild(document.clone(), position);
     }
 

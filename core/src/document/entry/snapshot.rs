@@ -96,7 +96,7 @@ impl DocumentState {
     }
 
     /// Returns whether an event is in the causal context.
-    pub(super) fn includes(&self, origin: &Origin) -> bool {
+    fn includes(&self, origin: &Origin) -> bool {
         self.has_executed(&origin.chain, origin.author_seq)
     }
 

@@ -11,217 +11,276 @@
 //! Without snapshots and missing dependencies the result equals [`DocumentState::rebuild`].
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::snapshot;
 use crate::document::ancestry::Clocks;
-use crate::document::causal_order::{History, Step};
+use crate::document::causal_order::History;
 use crate::document::role::{Role, writes_spec};
-use crate::document::{DocumentState, Effect, Past, RebuildError, Referred, Stamp, Stamped};
-use crate::event::record::group::GROUP_EVENTS_MAX;
+use crate::document::{Chains, DocumentState, Effect, Past, RebuildError, Referred, Stamp, Stamped};
 use crate::event::{EXTENSION_OVERWRITES, Event, Operation};
 use crate::ids::EventId;
 
-/// The causal graph of the remaining events.
-struct Graph<'h, 'e> {
-    steps: &'h [Step<'e>],
-    /// The steps of the latest snapshots, and the states in them. Only a restored authority leaves several.
-    snapshots: Vec<(usize, DocumentState)>,
-    /// Their merged state.
-    base: Option<DocumentState>,
+/// The remaining events of an entry, executed. Further events extend it at the cost of their own size.
+#[derive(Debug, Default)]
+pub(crate) struct Replay {
+    indices: BTreeMap<EventId, usize>,
+    steps: Vec<Step>,
     clocks: Clocks,
-    /// For each step, the greatest Lamport time of the dropped events that it has seen without a snapshot.
-    seen_dropped: Vec<u64>,
-    /// For each step, the incarnation that it belongs to, or 0 if that was dropped.
-    incarnations: Vec<u32>,
+    /// The dependencies that are not among the steps.
+    missing: BTreeSet<EventId>,
+    /// The steps of the latest snapshots, with their causal contexts. Only a restored authority leaves several.
+    snapshots: Vec<(usize, Chains)>,
+    /// The incarnation of their merged state, and whether that is live.
+    base: Option<(u32, bool)>,
+    /// The heads, clocks and chains of all steps.
+    counts: DocumentState,
+    content: Content,
+    is_irregular: bool,
+}
+
+/// What later events need to know of an event.
+#[derive(Debug)]
+struct Step {
+    /// The incarnation in its header.
+    named: u32,
+    /// The incarnation that it belongs to, or 0 if that was dropped.
+    incarnation: u32,
+    /// The greatest Lamport time of the dropped events that it has seen without a snapshot.
+    seen_dropped: u64,
+    /// The [`EXTENSION_OVERWRITES`] of its write, which the first event of that carries.
+    overwrites: Option<Arc<[u8]>>,
+}
+
+/// The highest incarnation so far.
+#[derive(Debug, Default)]
+struct Content {
+    incarnation: u32,
+    /// The first event, and whether `spec_writes` counts it.
+    first: Option<(Source, bool)>,
+    last: Option<Source>,
+    spec_writes: u64,
+    writes: BTreeMap<Arc<str>, Vec<Write>>,
+}
+
+/// An event that the state may refer to.
+#[derive(Debug, Clone)]
+struct Source {
+    stamp: Stamp,
+    referred: Arc<Referred>,
 }
 
 /// A value or removal that no later write has superseded.
+#[derive(Debug)]
 struct Write {
-    stamp: Stamp,
+    source: Source,
     /// `None` if the event was dropped.
     step: Option<usize>,
     value: Option<Arc<str>>,
 }
 
-impl DocumentState {
-    /// Rebuilds an entry of a trimmed scope. Also returns whether each event belongs to the incarnation that it names.
-    pub(crate) fn rebuild_trimmed<'a>(
+impl Replay {
+    /// Executes the events of an entry of a trimmed scope, in any order.
+    pub(crate) fn of<'a>(
         events: impl IntoIterator<Item = (&'a Event, Effect)>,
-    ) -> Result<(Self, bool), RebuildError> {
+    ) -> Result<Self, RebuildError> {
         let history = History::new(events, Past::Trimmed)?;
-        let graph = Graph::new(&history);
-        let mut state = graph.state();
-        state.heads = history.heads();
-        for Step { event, role, .. } in &history.steps {
-            state.count(event, role);
-        }
-        Ok((state, (0..history.steps.len()).all(|step| graph.is_as_named(step))))
-    }
-}
-
-impl<'h, 'e> Graph<'h, 'e> {
-    fn new(history: &'h History<'e>) -> Self {
-        let (steps, snapshots) = (&history.steps[..], snapshot::latest(history));
+        let snapshots = snapshot::latest(&history);
         let base =
             snapshots.iter().map(|(_, state)| state.clone()).reduce(|all, next| all.merged_with(&next));
-        let clocks = Clocks::default();
-        let mut graph = Self { steps, snapshots, base, clocks, seen_dropped: vec![], incarnations: vec![] };
-        for (index, step) in steps.iter().enumerate() {
-            graph.clocks.add(&step.dependencies, usize::MAX).expect("the lanes have no limit");
-            let (seen_dropped, incarnation) = match graph.snapshots.iter().find(|(at, _)| *at == index) {
-                Some((_, state)) => (0, state.incarnation),
-                None => {
-                    let own =
-                        if has_dropped_dependency(step) { step.stamp.lamport.saturating_sub(1) } else { 0 };
-                    let inherited = step.dependencies.iter().map(|step| graph.seen_dropped[*step]);
-                    (inherited.fold(own, u64::max), graph.incarnation_of(step))
-                }
-            };
-            graph.seen_dropped.push(seen_dropped);
-            graph.incarnations.push(incarnation);
+        let mut replay =
+            Self { base: base.as_ref().map(|base| (base.incarnation, base.is_live())), ..Self::default() };
+        let base = base.unwrap_or_default();
+        (replay.counts.seen, replay.counts.heads) = (base.inherited_context(), history.heads());
+        for (index, step) in history.steps.iter().enumerate() {
+            let snapshot = snapshots.iter().find(|(at, _)| *at == index);
+            replay.link(step.event, &step.role, snapshot.map(|(_, state)| state.incarnation));
         }
-        graph
-    }
-
-    /// Returns the incarnation of a step whose dependencies have theirs.
-    ///
-    /// A replica that has dropped an entry creates it with the number 1 again, and one that still knows the deletion
-    /// uses a higher number. Counting only the creations that remain makes these two concurrent.
-    fn incarnation_of(&self, step: &Step<'_>) -> u32 {
-        let named = step.event.header().incarnation;
-        let is_cut_off = has_dropped_dependency(step);
-        let dependencies = step.dependencies.iter().copied();
-        if !is_cut_off && dependencies.clone().all(|step| self.is_as_named(step)) {
-            return named;
-        }
-        let is_higher = |other: usize| named > self.steps[other].event.header().incarnation;
-        let creates = step.event.is_creation() || (!is_cut_off && dependencies.clone().all(is_higher));
-        let of_dropped = match &self.base {
-            // The deletion before a creation precedes the snapshot's incarnation, unless that is deleted too.
-            Some(state) if is_cut_off && creates => state.incarnation - u32::from(state.is_live()),
-            Some(state) if is_cut_off && named == state.incarnation => named,
-            _ => 0,
-        };
-        let inherited = dependencies.map(|step| self.incarnations[step]).fold(of_dropped, u32::max);
-        named.min(inherited.saturating_add(u32::from(creates)))
-    }
-
-    fn is_as_named(&self, step: usize) -> bool {
-        self.incarnations[step] == self.steps[step].event.header().incarnation
-    }
-
-    /// Returns the registers, origins, incarnation and inherited causal context, without heads and counts.
-    fn state(&self) -> DocumentState {
-        let is_covered = |step: usize| self.snapshots.iter().any(|(at, _)| self.clocks.has_seen(*at, step));
-        let executed = (0..self.steps.len())
-            .filter(|step| self.steps[*step].role == Role::Operations && !is_covered(*step));
-        let empty = DocumentState::default();
-        let base = self.base.as_ref().unwrap_or(&empty);
-        let seen = base.inherited_context();
-        let incarnation =
-            executed.clone().map(|step| self.incarnations[step]).fold(base.incarnation, u32::max);
-        let base = if base.incarnation == incarnation { base } else { &empty };
-        let shown: Vec<usize> =
-            executed.filter(|step| incarnation > 0 && self.incarnations[*step] == incarnation).collect();
-        let stamps = shown.iter().map(|step| self.steps[*step].stamp);
-        let first = stamps.clone().chain(base.first).min();
-        let later = shown.iter().map(|step| &self.steps[*step]).filter(|step| Some(step.stamp) != first);
-        let mut state = DocumentState {
-            seen,
-            incarnation,
-            first,
-            last: stamps.chain(base.last).max(),
-            spec_changes: base
-                .spec_changes
-                .saturating_add(later.filter(|step| writes_spec(step.event)).count() as u64),
-            ..DocumentState::default()
-        };
-        for (path, mut writes) in self.writes(base, &shown) {
-            writes.sort_unstable_by_key(|write| Reverse(write.stamp));
-            let stamped = |write: &Write| Some(Stamped { value: write.value.clone()?, stamp: write.stamp });
-            let values: Vec<Stamped> = writes.iter().filter_map(stamped).collect();
-            let removals: Vec<Stamp> =
-                writes.iter().filter(|write| write.value.is_none()).map(|write| write.stamp).collect();
-            if !values.is_empty() {
-                state.removals.extend((!removals.is_empty()).then(|| (path.into(), removals)));
-                state.registers.insert(path.into(), values);
+        replay.snapshots = snapshots.into_iter().map(|(at, state)| (at, state.seen)).collect();
+        replay.content = Content::of(&base, &replay.indices);
+        for (index, step) in history.steps.iter().enumerate() {
+            if !replay.snapshots.iter().any(|(at, _)| replay.clocks.has_seen(*at, index)) {
+                replay.execute(index, step.event, &step.role);
             }
         }
-        state.origins = self.origins(&state, base, &shown);
+        Ok(replay)
+    }
+
+    /// Adds an event of a scope without forks. Returns false, and changes nothing, if it needs a new replay.
+    pub(crate) fn push(&mut self, event: &Event, effect: Effect) -> bool {
+        let header = event.header();
+        let is_earlier =
+            self.missing.contains(&event.id()) || self.counts.has_executed(&header.chain, header.author_seq);
+        if is_earlier || event.is_snapshot() {
+            return false;
+        }
+        let role = Role::of(event, effect);
+        self.link(event, &role, None);
+        self.execute(self.steps.len() - 1, event, &role);
+        self.counts.heads.retain(|head| !header.dependencies.contains(head));
+        self.counts.heads.push(event.id());
+        self.counts.heads.sort_unstable();
+        true
+    }
+
+    /// Returns the number of events.
+    pub(crate) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Returns whether an event belongs to another incarnation than it names.
+    pub(crate) fn is_irregular(&self) -> bool {
+        self.is_irregular
+    }
+
+    /// Returns the state that the events make.
+    pub(crate) fn state(&self) -> DocumentState {
+        let Content { incarnation, first, last, spec_writes, writes } = &self.content;
+        let mut state = DocumentState {
+            incarnation: *incarnation,
+            first: first.as_ref().map(|(first, _)| first.stamp),
+            last: last.as_ref().map(|last| last.stamp),
+            spec_changes: spec_writes - u64::from(first.as_ref().is_some_and(|(_, is_counted)| *is_counted)),
+            ..self.counts.clone()
+        };
+        let mut refer = |Source { stamp, referred }: &Source, values: u32| {
+            let unreferred = || Box::new(Referred { values: 0, ..Referred::clone(referred) });
+            state.origins.entry(stamp.id).or_insert_with(unreferred).values += values;
+        };
+        first.iter().map(|(first, _)| first).chain(last).for_each(|end| refer(end, 0));
+        for (path, writes) in writes.iter().filter(|(_, writes)| writes.iter().any(|it| it.value.is_some())) {
+            let (mut values, mut removals) = (vec![], vec![]);
+            for Write { source, value, .. } in writes {
+                refer(source, 1);
+                match value {
+                    Some(value) => values.push(Stamped { value: Arc::clone(value), stamp: source.stamp }),
+                    None => removals.push(source.stamp),
+                }
+            }
+            values.sort_unstable_by_key(|value| Reverse(value.stamp));
+            removals.sort_unstable_by_key(|stamp| Reverse(*stamp));
+            state.removals.extend((!removals.is_empty()).then(|| (Arc::clone(path), removals)));
+            state.registers.insert(Arc::clone(path), values);
+        }
         state.sort_by_precedence();
         state
     }
 
-    /// Returns the writes that remain in each register after the shown steps.
-    fn writes<'s>(&'s self, base: &'s DocumentState, shown: &[usize]) -> BTreeMap<&'s str, Vec<Write>> {
-        let steps: BTreeMap<EventId, usize> = self.steps.iter().map(|step| step.stamp.id).zip(0..).collect();
-        let write = |stamp: Stamp, value| Write { stamp, step: steps.get(&stamp.id).copied(), value };
-        let mut writes: BTreeMap<&str, Vec<Write>> = BTreeMap::new();
-        for (path, values) in base.registers() {
-            let values = values.iter().map(|stamped| write(stamped.stamp, Some(Arc::clone(&stamped.value))));
-            writes.insert(
-                path,
-                values.chain(base.removals(path).iter().map(|stamp| write(*stamp, None))).collect(),
-            );
-        }
-        for index in shown.iter().copied() {
-            let named = self.overwritten_by(index);
-            let is_in_snapshot = |write: &Write| {
-                let mut seen = self.snapshots.iter().filter(|(at, _)| self.clocks.has_seen(index, *at));
-                base.origin(&write.stamp.id)
-                    .is_some_and(|origin| seen.any(|(_, state)| state.includes(origin)))
-            };
-            let has_seen = |write: &Write| match (write.step, named) {
-                (Some(earlier), _) => self.clocks.has_seen(index, earlier),
-                (None, _) if is_in_snapshot(write) => true,
-                (None, Some(ids)) => ids.chunks(4).any(|id| *id == write.stamp.id.0[..4]),
-                (None, None) => write.stamp.lamport <= self.seen_dropped[index],
-            };
-            for operation in self.steps[index].event.operations() {
-                let value =
-                    if let Operation::Put { value, .. } = operation { Some(Arc::clone(value)) } else { None };
-                let writes = writes.entry(operation.path()).or_default();
-                writes.retain(|write| !has_seen(write));
-                writes.push(Write { stamp: self.steps[index].stamp, step: Some(index), value });
-            }
-        }
-        writes
-    }
-
-    /// Returns the [`EXTENSION_OVERWRITES`] of a step's write, which the first of its events carries.
-    fn overwritten_by(&self, step: usize) -> Option<&[u8]> {
-        let earlier = |step: &&Step<'_>| {
-            step.dependencies
-                .first()
-                .filter(|_| step.event.continues_write())
-                .map(|earlier| &self.steps[*earlier])
+    /// Adds an event to the causal graph, after its dependencies. A snapshot brings the incarnation of its state.
+    fn link(&mut self, event: &Event, role: &Role, of_snapshot: Option<u32>) {
+        let header = event.header();
+        let dependencies: Vec<usize> =
+            header.dependencies.iter().filter_map(|id| self.indices.get(id).copied()).collect();
+        self.missing.extend(header.dependencies.iter().filter(|id| !self.indices.contains_key(id)));
+        let earlier: Vec<&Step> = dependencies.iter().map(|step| &self.steps[*step]).collect();
+        let is_cut_off = earlier.len() < header.dependencies.len();
+        let own = if is_cut_off { header.lamport.saturating_sub(1) } else { 0 };
+        let (incarnation, seen_dropped) = match of_snapshot {
+            Some(incarnation) => (incarnation, 0),
+            None => (
+                self.incarnation_of(event, &earlier, is_cut_off),
+                earlier.iter().map(|step| step.seen_dropped).fold(own, u64::max),
+            ),
         };
-        let parts = std::iter::successors(Some(&self.steps[step]), earlier);
-        let first = parts.take(GROUP_EVENTS_MAX).last()?;
-        first.event.header().extensions.get(&EXTENSION_OVERWRITES).map(Vec::as_slice)
+        let overwrites = match earlier.first().filter(|_| event.continues_write()) {
+            Some(earlier) => earlier.overwrites.clone(),
+            None => header.extensions.get(&EXTENSION_OVERWRITES).map(|ids| ids.as_slice().into()),
+        };
+        self.clocks.add(&dependencies, usize::MAX).expect("the lanes have no limit");
+        self.indices.insert(event.id(), self.steps.len());
+        self.steps.push(Step { named: header.incarnation, incarnation, seen_dropped, overwrites });
+        self.is_irregular |= incarnation != header.incarnation;
+        self.counts.count(event, role);
     }
 
-    fn origins(
-        &self,
-        state: &DocumentState,
-        base: &DocumentState,
-        shown: &[usize],
-    ) -> BTreeMap<EventId, Box<Referred>> {
-        let references = state.references();
-        let mut origins = base.origins.clone();
-        let steps = shown
-            .iter()
-            .map(|step| &self.steps[*step])
-            .filter(|step| references.contains_key(&step.stamp.id));
-        origins.extend(steps.map(|step| (step.stamp.id, Referred::of(step.event))));
-        origins
-            .retain(|id, referred| references.get(id).inspect(|values| referred.values = **values).is_some());
-        origins
+    /// Returns the incarnation of an event, from those of its remaining dependencies.
+    ///
+    /// A replica that has dropped an entry creates it with the number 1 again, and one that still knows the deletion
+    /// uses a higher number. Counting only the creations that remain makes these two concurrent.
+    fn incarnation_of(&self, event: &Event, earlier: &[&Step], is_cut_off: bool) -> u32 {
+        let named = event.header().incarnation;
+        if !is_cut_off && earlier.iter().all(|step| step.incarnation == step.named) {
+            return named;
+        }
+        let creates = event.is_creation() || (!is_cut_off && earlier.iter().all(|step| named > step.named));
+        let of_dropped = match self.base.filter(|_| is_cut_off) {
+            // The deletion before a creation precedes the snapshot's incarnation, unless that is deleted too. So does an
+            // incarnation from before the numbers began again.
+            Some((incarnation, is_live)) if creates || named > incarnation => {
+                incarnation - u32::from(is_live)
+            }
+            Some(_) => named,
+            None => 0,
+        };
+        let inherited = earlier.iter().map(|step| step.incarnation).fold(of_dropped, u32::max);
+        named.min(inherited.saturating_add(u32::from(creates)))
+    }
+
+    /// Replaces the writes that a linked event has seen by its own.
+    fn execute(&mut self, index: usize, event: &Event, role: &Role) {
+        let (step, content) = (&self.steps[index], &mut self.content);
+        if *role != Role::Operations || step.incarnation < content.incarnation.max(1) {
+            return;
+        }
+        if step.incarnation > content.incarnation {
+            *content = Content { incarnation: step.incarnation, ..Content::default() };
+        }
+        let source = Source { stamp: Stamp::of(event), referred: Referred::of(event).into() };
+        content.count(&source, writes_spec(event));
+        let is_in_seen_snapshot = |write: &Write| {
+            let origin = &write.source.referred.origin;
+            let mut seen = self.snapshots.iter().filter(|(at, _)| self.clocks.has_seen(index, *at));
+            seen.any(|(_, context)| context.reaches(&origin.chain, origin.author_seq))
+        };
+        let has_seen = |write: &Write| match (write.step, &step.overwrites) {
+            (Some(earlier), _) => self.clocks.has_seen(index, earlier),
+            (None, _) if is_in_seen_snapshot(write) => true,
+            (None, Some(ids)) => ids.chunks(4).any(|id| *id == write.source.stamp.id.0[..4]),
+            (None, None) => write.source.stamp.lamport <= step.seen_dropped,
+        };
+        for operation in event.operations() {
+            let value =
+                if let Operation::Put { value, .. } = operation { Some(Arc::clone(value)) } else { None };
+            let writes = content.writes.entry(operation.path().into()).or_default();
+            writes.retain(|write| !has_seen(write));
+            writes.push(Write { source: source.clone(), step: Some(index), value });
+        }
     }
 }
 
-fn has_dropped_dependency(step: &Step<'_>) -> bool {
-    step.dependencies.len() < step.event.header().dependencies.len()
+impl Content {
+    /// Returns the content of a snapshot's state. `indices` has the steps of the events that remain.
+    fn of(base: &DocumentState, indices: &BTreeMap<EventId, usize>) -> Self {
+        let origins: BTreeMap<&EventId, Arc<Referred>> =
+            base.origins.iter().map(|(id, referred)| (id, referred.clone().into())).collect();
+        let source = |stamp: Stamp| Source { stamp, referred: Arc::clone(&origins[&stamp.id]) };
+        let write = |stamp: Stamp, value| Write {
+            source: source(stamp),
+            step: indices.get(&stamp.id).copied(),
+            value,
+        };
+        let register = |(path, values): (&Arc<str>, &Vec<Stamped>)| {
+            let values = values.iter().map(|stamped| write(stamped.stamp, Some(Arc::clone(&stamped.value))));
+            let removals = base.removals(path).iter().map(|stamp| write(*stamp, None));
+            (Arc::clone(path), values.chain(removals).collect())
+        };
+        Self {
+            incarnation: base.incarnation,
+            first: base.first.map(|stamp| (source(stamp), false)),
+            last: base.last.map(source),
+            spec_writes: base.spec_changes,
+            writes: base.registers.iter().map(register).collect(),
+        }
+    }
+
+    fn count(&mut self, source: &Source, writes_spec: bool) {
+        self.spec_writes = self.spec_writes.saturating_add(u64::from(writes_spec));
+        if self.first.as_ref().is_none_or(|(first, _)| source.stamp < first.stamp) {
+            self.first = Some((source.clone(), writes_spec));
+        }
+        if self.last.as_ref().is_none_or(|last| source.stamp > last.stamp) {
+            self.last = Some(source.clone());
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::document::DocumentState;
-use crate::document::entry::{MergeBase, Window};
+use crate::document::entry::{MergeBase, Replay, Window};
 use crate::event::Event;
 use crate::ids::EventId;
 use crate::name::{Document, Scope};
@@ -34,12 +34,16 @@ impl Documents {
             Ok(record) if position <= record.positions.last() => return Ok(()),
             Ok(record) => record.state.is_live(),
             Err(StoreError::Damaged { .. }) => {
-                self.projection.rebuild(document.clone(), position);
+                self.rebuild(document, position);
                 return Ok(());
             }
             Err(error) => return Err(error),
         };
-        let is_applied = !is_waiting && self.apply_to_entry(&scope, event, position)?;
+        let catch_ups = &mut self.held.entries.catch_ups;
+        catch_ups.follow_authority(self.held.authority.version());
+        // The queued rebuild takes the state from the replay, once for all events that arrive together.
+        let is_replayed = catch_ups.extend_replay(event, self.held.authority.effect_of(event));
+        let is_applied = !is_waiting && !is_replayed && self.apply_to_entry(&scope, event, position)?;
         self.held.entries.catch_ups.note(event);
         let record = self.held.change_entry(document, position)?;
         record.is_log = event.is_append() && (record.is_log || record.positions.is_empty());
@@ -72,7 +76,7 @@ impl Documents {
         if self.held.trims.is_active_snapshot(scope, event) {
             return Ok(false);
         }
-        let window = self.held.entries.catch_ups.take_window(document, self.held.authority.version());
+        let window = self.held.entries.catch_ups.take_window(document);
         let record = self.held.change_entry(document, position)?;
         let is_log = record.is_log && event.is_append();
         let is_regular = is_log || !record.is_irregular;
@@ -126,6 +130,27 @@ impl Documents {
         Ok(if is_before_snapshot { None } else { search.finish() })
     }
 
+    /// Takes an entry's state from its replay, because of the event at `position`. Returns false if it has none.
+    pub(super) fn rebuild_from_replay(
+        &mut self,
+        document: &Document,
+        position: u64,
+    ) -> Result<bool, StoreError> {
+        let catch_ups = &mut self.held.entries.catch_ups;
+        catch_ups.follow_authority(self.held.authority.version());
+        let Some(replay) = catch_ups.replay(document) else { return Ok(false) };
+        if self.held.authority.has_forks(&document.scope()) {
+            return Ok(false);
+        }
+        let (state, is_irregular) = (Arc::new(replay.state()), replay.is_irregular());
+        let record = self.held.change_entry(document, position)?;
+        let was_live = std::mem::replace(&mut record.state, state).is_live();
+        record.is_irregular |= is_irregular;
+        record.version = record.version.max(position);
+        self.feed.stage(change_of(document, was_live, record));
+        Ok(true)
+    }
+
     /// Rebuilds an entry from its history, because of what happened at `position`.
     pub(super) fn rebuild_entry(
         &mut self,
@@ -134,7 +159,7 @@ impl Documents {
         position: u64,
     ) -> Result<(), StoreError> {
         let before = self.readable_entry(document)?;
-        let Some(mut record) = self.replayed_entry(document, history, before.as_deref()) else {
+        let Some((mut record, replay)) = self.replayed_entry(document, history, before.as_deref()) else {
             // The entry stays as it was, and must not count as outdated any more.
             if before.is_some() {
                 let record = self.held.change_entry(document, position)?;
@@ -154,7 +179,13 @@ impl Documents {
             record.version = record.version.max(position);
             self.feed.stage(change_of(document, before.state.is_live(), &record));
         }
-        self.held.replace_entry(document, record)
+        let is_log = record.is_log;
+        self.held.replace_entry(document, record)?;
+        // Appends need no replay, and its growth would make them need a rebuild.
+        if let Some(replay) = replay.filter(|_| !is_log) {
+            self.held.entries.catch_ups.keep_replay(document, replay);
+        }
+        Ok(())
     }
 
     /// Rebuilds an entry that may not have changed. If it shows something else, watches see that at `position`.
@@ -165,7 +196,7 @@ impl Documents {
         position: &mut Option<u64>,
     ) -> Result<(), StoreError> {
         let before = self.readable_entry(document)?;
-        let Some(mut record) = self.replayed_entry(document, history, before.as_deref()) else {
+        let Some((mut record, _)) = self.replayed_entry(document, history, before.as_deref()) else {
             return Ok(());
         };
         match before {
@@ -298,13 +329,13 @@ impl Documents {
         }
     }
 
-    /// Returns the record that a history makes, or logs why the entry has to stay as it was.
+    /// Returns the record that a history makes and the replay of a trimmed one, or logs why the entry has to stay as it was.
     fn replayed_entry(
         &self,
         document: &Document,
         history: &[HistoryEntry],
         before: Option<&EntryRecord>,
-    ) -> Option<EntryRecord> {
+    ) -> Option<(EntryRecord, Option<Replay>)> {
         let has_heads = |before: &EntryRecord| {
             before.state.heads().iter().all(|head| history.iter().any(|row| row.event.id() == *head))
         };
@@ -314,16 +345,17 @@ impl Documents {
         }
         let events = history.iter().map(|row| (&*row.event, row.effect));
         let rebuilt = if self.held.trims.is_trimmed(&document.scope()) {
-            DocumentState::rebuild_trimmed(events)
-                .map(|(state, is_regular)| (state, is_regular && is_causal(history)))
+            Replay::of(events).map(|replay| (replay.state(), Some(replay)))
         } else {
-            DocumentState::rebuild(events).map(|state| (state, true))
+            DocumentState::rebuild(events).map(|state| (state, None))
         };
         match rebuilt {
-            Ok((state, is_regular)) => {
+            Ok((state, replay)) => {
                 let record =
                     EntryRecord::of(history, Arc::new(state), before.map_or(0, |before| before.version));
-                Some(EntryRecord { is_irregular: !is_regular, ..record })
+                let is_irregular =
+                    replay.as_ref().is_some_and(|replay| replay.is_irregular() || !is_causal(history));
+                Some((EntryRecord { is_irregular, ..record }, replay))
             }
             Err(error) => {
                 tracing::error!(%document, %error, "an entry cannot be rebuilt; it stays as it was");

@@ -91,7 +91,13 @@ impl Documents {
     /// A document that the replica cannot execute stays as it was. The replica logs an error and goes on.
     pub(in crate::replica) fn rebuild_documents(&mut self) -> Result<(), StoreError> {
         self.look_up_named()?;
-        while let Some((scope, part)) = self.projection.next_rebuilds() {
+        while let Some((scope, queued)) = self.projection.next_rebuilds() {
+            let mut part = vec![];
+            for (document, position) in queued {
+                if !scope.is_entries() || !self.rebuild_from_replay(&document, position)? {
+                    part.push((document, position));
+                }
+            }
             let wanted = part.iter().map(|(document, _)| document).collect();
             let mut histories = self.held.histories(&scope, &wanted)?;
             for (document, position) in part {

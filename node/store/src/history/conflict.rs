@@ -236,7 +236,10 @@ impl<'a> Finder<'a> {
             .filter(|event| !event.is_snapshot() && !deletes(event))
             .map(|event| Stamp::of(event));
         let (edits, shown) = (edits.collect(), present.into_iter().map(|event| Stamp::of(event)).max());
-        let sides = shown.zip(self.edited(&edits, &[])?);
+        // The registers hold nothing of the predecessor, so they cannot stand in for a trimmed past.
+        let edited = self.edited(&edits, &[])?;
+        let sides =
+            shown.zip(edited.map(|(stamp, node)| (stamp, node.filter(|_| !self.partial.contains(&stamp)))));
         Ok(sides.map(|(shown, edited)| self.conflict(ROOT, (shown, merged.cloned()), vec![edited])))
     }
 

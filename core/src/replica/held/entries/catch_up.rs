@@ -7,28 +7,33 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use crate::document::entry::Window;
+use crate::document::Effect;
+use crate::document::entry::{Replay, Window};
 use crate::event::Event;
 use crate::ids::EventId;
 use crate::name::Document;
 use crate::replica::held::Held;
 use crate::store::StoreError;
 
-/// Fewest events of a window or a table that is worth keeping. A smaller one is read again at little cost.
+/// Fewest events of a value that is worth keeping. A smaller one is read again at little cost.
 const EVENTS_MIN: usize = 8;
-/// Events that a table may gain beyond twice the size that its last search gave it.
+/// Number of entries from which on only values of [`GROWTH_EVENTS`] and more stay. It bounds the memory for small ones.
+const CROWDED_ENTRIES: usize = 1_024;
+/// Events that a value may gain beyond twice the size with which it was read. Reading it again then costs no more.
 const GROWTH_EVENTS: usize = 256;
 /// Fewest events between two evictions.
 const PERIOD_MIN: usize = 1 << 14;
 
-/// Windows and Lamport times by entry.
+/// Windows, replays and Lamport times by entry.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct CatchUps {
     windows: Generations<Window>,
+    /// The replays of trimmed entries, which no window serves, each with the length at which it ends.
+    replays: Generations<(Replay, usize)>,
     lamports: RefCell<Generations<Lamports>>,
     /// Events until the next eviction.
     events_left: usize,
-    /// The version of the authority that decided which events of the windows have effect.
+    /// The version of the authority that decided which events of windows and replays have effect.
     authority_version: u64,
 }
 
@@ -58,23 +63,49 @@ impl<T> Generations<T> {
         self.used.remove(document).or_else(|| self.unused.remove(document))
     }
 
-    /// Evicts the unused values, and returns the total length of the others.
-    fn evict(&mut self, len: impl Fn(&T) -> usize) -> usize {
+    /// Evicts small values if there are many. If `is_due`, evicts the unused ones and returns the length of the rest.
+    fn evict(&mut self, is_due: bool, len: impl Fn(&T) -> usize) -> usize {
+        if self.used.len() > CROWDED_ENTRIES {
+            self.used.retain(|_, value| len(value) >= GROWTH_EVENTS);
+        }
+        if !is_due {
+            return 0;
+        }
         self.unused = std::mem::take(&mut self.used);
         self.unused.values().map(len).sum()
     }
 }
 
 impl CatchUps {
-    /// Takes an entry's window out, unless the effect of its events may have changed.
-    pub(in crate::replica) fn take_window(
-        &mut self,
-        document: &Document,
-        authority_version: u64,
-    ) -> Option<Window> {
-        if std::mem::replace(&mut self.authority_version, authority_version) != authority_version {
-            self.windows = Generations::default();
+    /// Forgets what depends on the effect of events, if that may have changed.
+    pub(in crate::replica) fn follow_authority(&mut self, version: u64) {
+        if std::mem::replace(&mut self.authority_version, version) != version {
+            (self.windows, self.replays) = Default::default();
         }
+    }
+
+    /// Keeps the replay of all events of an entry.
+    pub(in crate::replica) fn keep_replay(&mut self, document: &Document, replay: Replay) {
+        if replay.len() >= EVENTS_MIN {
+            let len_max = 2 * replay.len() + GROWTH_EVENTS;
+            self.replays.used.insert(document.clone(), (replay, len_max));
+        }
+    }
+
+    /// Adds an event to the replay of its entry. Returns false if the entry has no replay afterwards.
+    pub(in crate::replica) fn extend_replay(&mut self, event: &Event, effect: Effect) -> bool {
+        let document = &event.header().document;
+        let Some((mut replay, len_max)) = self.replays.remove(document) else { return false };
+        let is_extended = replay.len() < len_max && replay.push(event, effect);
+        self.replays.used.extend(is_extended.then(|| (document.clone(), (replay, len_max))));
+        is_extended
+    }
+
+    pub(in crate::replica) fn replay(&self, document: &Document) -> Option<&Replay> {
+        self.replays.used.get(document).or(self.replays.unused.get(document)).map(|(replay, _)| replay)
+    }
+
+    pub(in crate::replica) fn take_window(&mut self, document: &Document) -> Option<Window> {
         self.windows.remove(document)
     }
 
@@ -94,16 +125,21 @@ impl CatchUps {
                 tables.remove(document);
             }
         }
-        // With this period, the searches that evictions cause read no more events than arrived in the meantime.
-        if self.events_left == 0 {
-            let kept = self.windows.evict(Window::len) + tables.evict(|table| table.by_id.len());
-            self.events_left = kept.max(PERIOD_MIN);
+        if self.events_left.is_multiple_of(CROWDED_ENTRIES) {
+            let is_due = self.events_left == 0;
+            let kept = self.windows.evict(is_due, Window::len)
+                + self.replays.evict(is_due, |(replay, _)| replay.len())
+                + tables.evict(is_due, |table| table.by_id.len());
+            // With this period, the searches that evictions cause read no more events than arrived in the meantime.
+            self.events_left = if is_due { kept.max(PERIOD_MIN) } else { self.events_left };
         }
         self.events_left -= 1;
     }
 
-    pub(super) fn remove(&mut self, document: &Document) {
+    /// Forgets an entry, whose history may have changed in another way than by a new event.
+    pub(in crate::replica) fn remove(&mut self, document: &Document) {
         self.windows.remove(document);
+        self.replays.remove(document);
         self.lamports.get_mut().remove(document);
     }
 }

@@ -105,6 +105,58 @@ fn a_write_beside_a_snapshot_gives_one_state_in_any_order_of_arrival() {
 }
 
 #[test]
+fn creations_after_concurrent_deletions_merge_as_without_a_trim() {
+    for (at_first, at_away) in [(0, 1), (1, 1), (1, 2), (2, 2), (2, 1)] {
+        let [whole, trimmed] = [false, true].map(|is_trimmed| {
+            let mut nodes = stores(2);
+            let [first, away] = nodes.get_disjoint_mut([0, 1]).unwrap();
+            write(first, "milk", vec![set("/spec/old", 1)]);
+            sync(first, away);
+            for (node, path, times) in
+                [(&mut *first, "/spec/first", at_first), (&mut *away, "/spec/away", at_away)]
+            {
+                for time in 0..times {
+                    delete(node, "milk");
+                    write(node, "milk", vec![set(path, time)]);
+                }
+            }
+            if is_trimmed {
+                trim(first, u64::MAX);
+            }
+            sync(away, first);
+            shown(first, "milk")
+        });
+        assert_eq!(trimmed, whole, "{at_first} and {at_away} creations");
+    }
+}
+
+#[test]
+fn a_catch_up_across_a_trim_reads_each_event_a_bounded_number_of_times() {
+    let reads_for = |sales: usize| {
+        let mut nodes = stores(2);
+        let [office, till] = nodes.get_disjoint_mut([0, 1]).unwrap();
+        write(office, "milk", vec![set("/spec/x", 0)]);
+        sync(office, till);
+        let after = till.position();
+        (1..=sales).for_each(|sale| write(till, "milk", vec![set("/spec/x", sale)]));
+        trim(office, u64::MAX);
+        let mut reads = 0;
+        for record in till.log(&shop(), after, usize::MAX).unwrap().entries {
+            office.settle().unwrap();
+            office.settle_idle().unwrap();
+            let before = office.store().reads().records;
+            assert_eq!(office.merge(&[&record.bytes]).unwrap().accepted, 1);
+            reads += office.store().reads().records - before;
+            office.commit().unwrap();
+        }
+        assert_eq!(shown(office, "milk"), [format!("/spec/x={sales}")]);
+        reads
+    };
+    let [few, many] = [50, 200].map(reads_for);
+    assert!(many <= 5 * few, "{few} and {many} records");
+}
+
+#[test]
 fn trims_that_have_not_seen_each_other_merge() {
     let mut nodes = stores(3);
     let [first, till, newcomer] = nodes.get_disjoint_mut([0, 1, 2]).unwrap();
