@@ -56,6 +56,35 @@ fn an_absent_store_keeps_its_writes_and_resurrects_nothing() {
 }
 
 #[test]
+fn an_edit_that_loses_to_a_new_entry_is_listed_across_a_trim() {
+    // Which store creates the entry again, whether the other edits it, and the losing side.
+    for (creator, is_edited, lost) in [
+        (0, true, Some((None, true))),
+        (1, true, Some((Some(249.into()), false))),
+        (0, false, None),
+        (1, false, None),
+    ] {
+        let (_dir, office, till) = fleet::pair();
+        office.put("shop/prices/tea", &199, "").unwrap();
+        office.sync(&till).unwrap();
+        let (creator, editor) = if creator == 0 { (&office, &till) } else { (&till, &office) };
+        creator.delete("shop/prices/tea", "").unwrap();
+        creator.put("shop/prices/tea", &299, "").unwrap();
+        if is_edited {
+            editor.put("shop/prices/tea", &249, "sale").unwrap();
+        }
+        office.space("shop").trim(ALL).unwrap();
+        office.sync(&till).unwrap();
+        for store in [&office, &till] {
+            assert_eq!(store.get("shop/prices/tea").unwrap(), Some(299));
+            let side = store.conflicts("").unwrap().pop().map(|mut conflict| conflict.others.remove(0));
+            assert!(side.iter().all(|side| side.by == editor.name() && side.reason == "sale"), "{side:?}");
+            assert_eq!(side.map(|side| (side.value, side.is_partial)), lost);
+        }
+    }
+}
+
+#[test]
 fn a_cursor_behind_the_trim_expires_and_one_at_it_goes_on() {
     let (dir, office, till) = fleet::pair();
     sell(&office, 1);

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use driftless_core::document::{DELETED_PATH, DocumentState, Stamp};
+use driftless_core::document::{DELETED_PATH, DocumentState, Origin as EventOrigin, Stamp};
 use driftless_core::event::{Event, Operation};
 use driftless_core::json::pointer;
 use driftless_core::name::Document;
-use driftless_core::replica::{EntryCommit, EntryWrite, HistoryEntry, Replica};
+use driftless_core::replica::{EntryCommit, EntryWrite, HistoryEntry, Replica, state_from};
 use pollster::block_on;
 use serde_json::Value;
 
@@ -160,6 +160,13 @@ impl Conflict {
     }
 }
 
+/// Returns the origin of the last write in an earlier incarnation that no deletion had seen.
+fn unseen_edit(history: &[HistoryEntry], incarnation: u32) -> Option<EventOrigin> {
+    let state = state_from(history, &|row| row.event.header().incarnation <= incarnation).ok()??.state;
+    let values = state.registers().filter(|(path, _)| *path != DELETED_PATH).flat_map(|(_, values)| values);
+    state.origin(&values.map(|value| value.stamp).max()?.id).cloned()
+}
+
 /// Finds the conflicts of one entry. It reads the history only for sides that the registers do not hold whole.
 struct Finder<'a> {
     replica: &'a Replica,
@@ -168,11 +175,14 @@ struct Finder<'a> {
     history: Option<Vec<HistoryEntry>>,
     /// The edits whose whole value the history no longer has.
     partial: Vec<Stamp>,
+    /// The snapshots that stand for a trimmed edit, with the origin of that.
+    trimmed: Vec<(Stamp, EventOrigin)>,
 }
 
 impl<'a> Finder<'a> {
     fn new(replica: &'a Replica, codec: &'a Codec, document: Document) -> Result<Self, Error> {
-        Ok(Self { replica, codec, entry: Entry::load(replica, document)?, history: None, partial: vec![] })
+        let entry = Entry::load(replica, document)?;
+        Ok(Self { replica, codec, entry, history: None, partial: vec![], trimmed: vec![] })
     }
 
     fn conflicts(&mut self) -> Result<Vec<Conflict>, Error> {
@@ -231,11 +241,17 @@ impl<'a> Finder<'a> {
             heads.map(|row| &row.event).partition(|event| event.header().incarnation < state.incarnation());
         let deletes =
             |event: &Event| event.operations().iter().any(|operation| operation.path() == DELETED_PATH);
-        let edits = earlier
-            .into_iter()
-            .filter(|event| !event.is_snapshot() && !deletes(event))
-            .map(|event| Stamp::of(event));
-        let (edits, shown) = (edits.collect(), present.into_iter().map(|event| Stamp::of(event)).max());
+        let (snapshots, writes): (Vec<_>, Vec<_>) =
+            earlier.into_iter().cloned().partition(|it| it.is_snapshot());
+        let mut edits: BTreeSet<Stamp> =
+            writes.iter().filter(|it| !deletes(it)).map(|it| Stamp::of(it)).collect();
+        let shown = present.into_iter().map(|event| Stamp::of(event)).max();
+        for snapshot in snapshots {
+            if let Some(origin) = unseen_edit(self.history()?, snapshot.header().incarnation) {
+                edits.insert(Stamp::of(&snapshot));
+                self.trimmed.push((Stamp::of(&snapshot), origin));
+            }
+        }
         // The registers hold nothing of the predecessor, so they cannot stand in for a trimmed past.
         let edited = self.edited(&edits, &[])?;
         let sides =
@@ -326,7 +342,8 @@ impl<'a> Finder<'a> {
     }
 
     fn origin(&self, stamp: Stamp) -> Option<(String, String, u64)> {
-        let origin = self.entry.state.origin(&stamp.id);
+        let trimmed = self.trimmed.iter().find(|(snapshot, _)| *snapshot == stamp).map(|(_, origin)| origin);
+        let origin = trimmed.or_else(|| self.entry.state.origin(&stamp.id));
         origin.map(|it| (it.by.to_string(), it.reason.to_string(), it.time_ms)).or_else(|| {
             let header = self.history.iter().flatten().find(|row| row.event.id() == stamp.id)?.event.header();
             Some((header.by.clone(), header.reason.clone(), header.time_ms))
