@@ -28,6 +28,8 @@ use crate::sync::exchange::{Arrived, Exchange, Peer, Turn};
 
 /// Bytes of the log that are read at a time.
 const READ_BYTES: usize = 1 << 20;
+/// Events between two steps of a compaction. A step takes as long as some 30 small writes, and delays the one before it.
+const EVENTS_PER_COMPACTION_STEP: u64 = 8;
 
 /// The state of a store.
 pub(crate) struct Member {
@@ -42,8 +44,8 @@ pub(crate) struct Member {
     pub(crate) cache: Arc<ValueCache>,
     /// The fingerprint of a directory that may be a restored backup, until a member has been heard.
     unconfirmed_directory: Option<Vec<u8>>,
-    /// Compaction failed. The store works on, and tries again after the next start.
-    is_compaction_broken: bool,
+    /// The position at which the next step of a compaction is due. After a failure, that is not before the next start.
+    compact_at: u64,
 }
 
 impl Member {
@@ -64,7 +66,7 @@ impl Member {
             acknowledged: BTreeMap::new(),
             watchers: Watchers::default(),
             unconfirmed_directory: None,
-            is_compaction_broken: false,
+            compact_at: 0,
         };
         if identity.enrolment.is_empty() {
             identity.enrolment = member.enrol(identity, 0)?;
@@ -258,11 +260,12 @@ impl Member {
             self.roster = Roster::read(&self.replica)?;
         }
         self.watchers.wake();
-        if !self.is_compaction_broken
-            && let Err(error) = self.replica.rewrite_store(false)
-        {
-            tracing::warn!(%error, "the store keeps its garbage until the next start");
-            self.is_compaction_broken = true;
+        if self.replica.position() >= self.compact_at {
+            self.compact_at = self.replica.position() + EVENTS_PER_COMPACTION_STEP;
+            if let Err(error) = self.replica.rewrite_store(false) {
+                tracing::warn!(%error, "the store keeps its garbage until the next start");
+                self.compact_at = u64::MAX;
+            }
         }
         Ok(())
     }

@@ -346,3 +346,22 @@ fn keys_are_any_text_and_prefixes_find_them() {
         assert!(matches!(store.put(key, &0, ""), Err(Error::Name(_))), "{key}");
     }
 }
+
+#[test]
+fn a_compaction_delays_few_of_the_writes_beside_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    (0..10).for_each(|key| store.put(&format!("shop/{key}"), &"x".repeat(200_000), "").map(drop).unwrap());
+    drop(store);
+    let garbage = dir.path().join("store/generation.1/garbage");
+    std::fs::write(&garbage, vec![1; 32 << 20]).unwrap();
+    let is_compacted_by = |writes: u64| {
+        let store = Store::open(dir.path()).unwrap();
+        (0..writes).for_each(|count| store.put("shop/count", &count, "").map(drop).unwrap());
+        drop(store);
+        !garbage.exists()
+    };
+
+    // The copy takes 8 to 16 steps.
+    assert_eq!([30, 200].map(is_compacted_by), [false, true]);
+}

@@ -1,4 +1,4 @@
-//! Rebuilds an entry from the events that a trim has left: its latest snapshots, and the events that these have not seen.
+//! Rebuilds an entry from the events that a trim has left: its latest snapshots, and what these have not seen.
 //!
 //! A writer that was offline during the trim builds on events that are gone. Two rules replace what these events
 //! would have said:

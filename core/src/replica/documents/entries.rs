@@ -329,7 +329,7 @@ impl Documents {
         }
     }
 
-    /// Returns the record that a history makes and the replay of a trimmed one, or logs why the entry has to stay as it was.
+    /// Returns the record that a history makes, with its replay if it is trimmed, or logs why the entry stays as it was.
     fn replayed_entry(
         &self,
         document: &Document,

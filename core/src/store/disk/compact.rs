@@ -89,7 +89,7 @@ impl Rewrite {
             Some(Sizes { head_key: entry_key.clone(), before: 0, after })
         });
         let sizes: Vec<Sizes> = sizes.collect();
-        // Sled rewrites a page when it splits it, which writes each value three times. With the keys in place, it is once.
+        // Sled rewrites each page that it splits, and so each value twice, unless the keys are in place before.
         if self.engine == StoreEngine::Sled {
             let large = part
                 .iter()

@@ -101,10 +101,12 @@ impl CatchUps {
         is_extended
     }
 
+    /// Returns the replay of an entry, which has all its events.
     pub(in crate::replica) fn replay(&self, document: &Document) -> Option<&Replay> {
         self.replays.used.get(document).or(self.replays.unused.get(document)).map(|(replay, _)| replay)
     }
 
+    /// Takes an entry's window out for its next event.
     pub(in crate::replica) fn take_window(&mut self, document: &Document) -> Option<Window> {
         self.windows.remove(document)
     }
@@ -116,7 +118,7 @@ impl CatchUps {
         }
     }
 
-    /// Notes an event that was added to its entry's index.
+    /// Notes an event that is added to its entry's index, and evicts what is due.
     pub(in crate::replica) fn note(&mut self, event: &Event) {
         let (document, tables) = (&event.header().document, self.lamports.get_mut());
         if let Some(table) = tables.used.get_mut(document).or(tables.unused.get_mut(document)) {

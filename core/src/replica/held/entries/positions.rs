@@ -144,7 +144,7 @@ impl GroupCache {
 }
 
 impl Held {
-    /// Visits an entry's events before a position, newest first and with staged ones. Returns false if the index is wrong.
+    /// Visits an entry's events before a position, newest first, staged ones too. Returns false if the index is wrong.
     pub(in crate::replica) fn visit_entry_back(
         &self,
         document: &Document,
