@@ -1,4 +1,4 @@
-//! The data directory that a command works on.
+//! Resolves the data directory that a command operates on.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -7,13 +7,13 @@ use rustix::fs::{Access, access};
 
 use super::arguments::Global;
 
-/// The data directory of a node that the system starts.
+/// Data directory of a node that runs as a system service.
 const OF_THE_SYSTEM: &str = "/var/lib/driftless";
 
-/// Returns the given data directory, or the default.
+/// Returns `--data-dir` if given, otherwise the default.
 ///
-/// That is the one of the XDG Base Directory Specification. Without `XDG_STATE_HOME`, root uses the directory of the
-/// system, and so does each user who may write there.
+/// The default follows the XDG Base Directory Specification. If `XDG_STATE_HOME` is unset, root and any user with write
+/// access to the system directory use that instead.
 pub(super) fn data_dir(global: &Global) -> PathBuf {
     let default = || {
         let is_of_user = access(OF_THE_SYSTEM, Access::WRITE_OK | Access::EXEC_OK).is_err();
@@ -24,7 +24,8 @@ pub(super) fn data_dir(global: &Global) -> PathBuf {
     global.data_dir.clone().unwrap_or_else(default)
 }
 
-/// Returns the default for a user, or for the system if there is no `home`. The specification ignores relative paths.
+/// Returns the per-user default, or the system directory if there is no `home`. Relative paths are ignored, as the XDG
+/// specification requires.
 fn default_dir(state_home: Option<OsString>, home: Option<OsString>) -> PathBuf {
     let absolute = |path: OsString| Some(PathBuf::from(path)).filter(|path| path.is_absolute());
     let of_user = || home.and_then(absolute).map(|home| home.join(".local/state"));

@@ -1,9 +1,10 @@
 //! `demo` runs a real fleet on this machine.
 //!
-//! Every node is a process of this program, with its own data directory, certificates and sockets. The demo does only
-//! what an operator could do by hand. Hubs and edges join with tokens, and the API applies the samples.
+//! Each node is a child process of this binary, with its own data directory, certificates and sockets. The demo does
+//! only what an operator could do by hand: hubs and edges join with tokens, and the samples are applied through the
+//! API.
 //!
-//! A child process stops when its standard input ends. No node therefore outlives the demo, however the demo ends.
+//! A child exits when its standard input closes, so no node outlives the demo, however the demo ends.
 
 mod child;
 mod fleet;
@@ -21,20 +22,20 @@ use super::failure::Failure;
 use fleet::Fleet;
 use plan::Plan;
 
-/// Longest wait until all edges hold the policy.
+/// Timeout for all nodes to converge after the data is loaded.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Most regions.
+/// Maximum number of regions.
 const REGIONS_MAX: usize = 16;
-/// Most sites. Each runs as a process.
+/// Maximum number of sites, each of which runs as a process.
 const SITES_MAX: usize = 200;
-/// The file that lists the nodes.
+/// Name of the file in the demo directory that lists the nodes.
 const LIST: &str = "demo.json";
 
-/// Run a fleet on this machine, to try things out
+/// Run a demo fleet on this machine
 ///
-/// The demo starts a hub for each region and an edge for each site. Each node is a process with real certificates,
-/// its own store, and QUIC on loopback. The demo loads samples and prints commands to try. It runs until Ctrl-C,
-/// which stops every process.
+/// The demo starts a hub for each region and an edge for each site. Each node is a process with real certificates, its
+/// own store, and QUIC on loopback. The demo loads sample data and prints commands to try. It runs until Ctrl-C, which
+/// stops every process.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -45,16 +46,16 @@ Examples:
 With --dir the data stays, and the same command resumes it. DIR/demo.json lists the nodes, DIR/NODE.log is what each \
 of them logs (RUST_LOG says how much).")]
 pub struct Demo {
-    /// The number of regions, each with a hub [default: 2]
+    /// Number of regions, each with one hub [default: 2]
     #[arg(long, value_name = "N")]
     pub regions: Option<usize>,
-    /// The number of sites, each with an edge [default: 6]
+    /// Number of sites, each with one edge [default: 6]
     #[arg(long, value_name = "N")]
     pub sites: Option<usize>,
-    /// The directory for the data, which is kept; without it, the demo removes its data at the end
+    /// Keep the data in this directory [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// A directory with manifests and files of other systems, to load instead of the samples
+    /// Load the manifests and importable files in this directory instead of the samples
     #[arg(long, value_name = "DIR")]
     pub load: Option<PathBuf>,
 }
@@ -81,13 +82,13 @@ impl Demo {
         fleet.stop().await;
         match &outcome {
             Ok(()) => dir.end(),
-            // The logs of the nodes tell the cause, so the directory is kept.
+            // Keep the directory, because the nodes' logs show the cause.
             Err(_) => dir.keep(),
         }
         outcome
     }
 
-    /// Shows the running fleet, and serves the page of its first hub until the user stops the demo.
+    /// Prints an overview of the running fleet, and serves its first hub's web UI until the user stops the demo.
     async fn serve(&self, fleet: &mut Fleet, plan: &Plan, stop: &mut Stop) -> Result<(), Failure> {
         let door = crate::cli::commands::fleet::ui::Door::open(&fleet.nodes()[0].session()?, 0).await?;
         crate::cli::output::print::out(&format!("Open the page: {}\n", door.url))?;
@@ -135,7 +136,7 @@ impl Demo {
         match (&self.load, plan.is_resumed()) {
             (Some(files), _) => load::directory(fleet, files).await?,
             (None, false) => load::samples(fleet).await?,
-            // A resumed fleet has its samples, and loading them again would undo later changes.
+            // A resumed fleet already has the samples, and reloading them would undo later changes.
             (None, true) => {}
         }
         crate::cli::output::note::note("waiting until every edge holds the policy…");
@@ -143,7 +144,7 @@ impl Demo {
             Ok(())
         } else {
             Err(Failure::Demo(format!(
-                "the nodes do not hold the same after {} s; their logs are in {}",
+                "the nodes have not converged after {} s; their logs are in {}",
                 SETTLE_TIMEOUT.as_secs(),
                 fleet.dir().display()
             )))
@@ -162,7 +163,7 @@ async fn watch(fleet: &mut Fleet, stop: &mut Stop) {
     }
 }
 
-/// The signals that stop the demo: Ctrl-C and SIGTERM.
+/// Listeners for the signals that stop the demo: SIGINT (Ctrl-C) and SIGTERM.
 struct Stop {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
@@ -186,7 +187,7 @@ impl Stop {
     }
 }
 
-/// The directory with the demo's data.
+/// The demo's data directory, either given with `--dir` or temporary.
 struct Directory {
     path: PathBuf,
     temporary: bool,
@@ -202,7 +203,7 @@ impl Directory {
     fn temporary() -> Result<Self, Failure> {
         let mut random = [0; 4];
         getrandom::fill(&mut random)
-            .map_err(|error| Failure::Demo(format!("the system gives no random numbers: {error}")))?;
+            .map_err(|error| Failure::Demo(format!("cannot get random bytes from the system: {error}")))?;
         let name = format!("driftless-demo-{:08x}", u32::from_be_bytes(random));
         let path = std::env::temp_dir().join(name);
         create(&path)?;
@@ -231,7 +232,7 @@ impl Directory {
     }
 }
 
-/// Creates a directory that only its owner can read, because it will hold keys.
+/// Creates a directory that only its owner can read, because it will contain private keys.
 fn create(path: &Path) -> Result<(), Failure> {
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true);

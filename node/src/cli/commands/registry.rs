@@ -1,4 +1,4 @@
-//! `registry` tells container runtimes how to pull from a node, and mirrors other registries at a hub.
+//! `registry` configures container runtimes to pull from a node, and mirrors upstream registries to a hub.
 
 mod mirror;
 mod settings;
@@ -24,13 +24,13 @@ use crate::cli::failure::Failure;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 
-/// The port of an API by default.
+/// Default port of a node's HTTP API.
 const API_PORT: u16 = 7421;
 
-/// Let containerd, k3s, Podman and Docker pull from a node, and mirror other registries
+/// Configure containerd, k3s, Podman or Docker to pull from a node, or mirror other registries
 ///
-/// Every node is a container registry on the port of its API. An edge serves the images that its releases name. A hub
-/// also takes pushes, to HOST:PORT/NAMESPACE/NAME.
+/// Every node serves a container registry on its API port. An edge serves the images that its releases reference. A hub
+/// also accepts pushes to HOST:PORT/NAMESPACE/NAME.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -41,28 +41,29 @@ Examples:
 pub enum Registry {
     /// Print a shell script that points a client at a node; for Docker, print its config.json
     ///
-    /// Run the script as root on each machine that pulls. It writes the fleet's certificate and a credential, and turns
-    /// the way to other registries off. The variable ROOT names another root directory for its files.
+    /// Run the script as root on each machine that pulls images. It installs the fleet's CA certificate and a
+    /// credential, and disables fallback to other registries. Set the environment variable ROOT to write the files
+    /// under another root directory.
     Settings(SettingsFor),
     Mirror(mirror::Mirror),
 }
 
-/// The client, and the node that it pulls from.
+/// Arguments of `registry settings`: the registry client to configure and the node that it pulls from.
 #[derive(Debug, Args)]
 pub struct SettingsFor {
-    /// The client; Helm, oras and skopeo read the file of docker too
+    /// Client to configure; Helm, oras and skopeo also read Docker's config.json
     #[arg(value_enum)]
     pub client: Client,
     /// Pull from the first address of this site, at port 7421
     #[arg(long, value_name = "NAME")]
     pub site: Option<String>,
-    /// Pull from this address [default: the node that the command talks to]
+    /// Pull from this address [default: the node that this command connects to]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "site")]
     pub address: Option<String>,
-    /// An access token for the client [default: a new one that may only read the namespace; a hub makes it]
+    /// Access token for the client [default: a new read-only token for the namespace, issued by a hub]
     #[arg(long, value_name = "@FILE")]
     pub token: Option<String>,
-    /// The lifetime of a new token
+    /// Lifetime of a newly issued token
     #[arg(long, value_name = "DURATION", default_value = "365d", conflicts_with = "token")]
     pub ttl: String,
 }
@@ -88,13 +89,13 @@ impl Registry {
                 .trim_end_matches('/')
                 .to_owned(),
         };
-        // The script and the files have these words without any quoting.
+        // These values are interpolated unquoted into the script and its files, so restrict their characters.
         let is_plain = |text: &str, more: &str| {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
         };
         if !is_plain(&address, ".-:[]") || !is_label(&session.namespace) {
             return Err(Failure::Usage(format!(
-                "{address:?} is no HOST:PORT, or {:?} is no namespace",
+                "{address:?} is not a valid HOST:PORT, or {:?} is not a valid namespace",
                 session.namespace
             )));
         }
@@ -105,7 +106,7 @@ impl Registry {
             None => asked.new_token(&session).await?,
         };
         if !is_plain(&token, ":-_=.+/") {
-            return Err(Failure::Usage("--token: this is no access token".to_owned()));
+            return Err(Failure::Usage("--token: not a valid access token".to_owned()));
         }
         if asked.client == Client::Docker {
             note(&format!(
@@ -121,7 +122,7 @@ impl Registry {
 impl SettingsFor {
     async fn new_token(&self, session: &Session) -> Result<String, Failure> {
         let ttl_ms = parse_duration(&self.ttl)
-            .ok_or_else(|| Failure::Usage(format!("--ttl: {:?} is no duration such as 90d", self.ttl)))?;
+            .ok_or_else(|| Failure::Usage(format!("--ttl: {:?} is not a duration such as 90d", self.ttl)))?;
         let user = pull_user(&session.namespace, self.site.as_ref().unwrap_or(&session.namespace));
         let request = json!({"user": user, "roles": [format!("viewer@{}", session.namespace)], "ttlSeconds": ttl_ms / 1_000});
         let answer = session.post(&Query::new("/v1/tokens"), &request).await.inspect_err(|_| {
@@ -130,7 +131,7 @@ impl SettingsFor {
         let until = answer["expires"]
             .as_u64()
             .map_or("an unknown time".to_owned(), |seconds| rfc3339(seconds.saturating_mul(1_000)));
-        note(&format!("The settings have a token of {user}, valid until {until}."));
+        note(&format!("The settings contain a token for {user}, valid until {until}."));
         answer["token"]
             .as_str()
             .map(str::to_owned)
@@ -138,7 +139,7 @@ impl SettingsFor {
     }
 }
 
-/// Returns the first address of a site, with the port of an API.
+/// Returns the site's first address, with the default API port.
 async fn address_of(session: &Session, site: &str) -> Result<String, Failure> {
     let found =
         session.get(&Resource::of_kind(Kind::Site).path(Some(&session.namespace), Some(site))).await?;
@@ -151,7 +152,7 @@ async fn address_of(session: &Session, site: &str) -> Result<String, Failure> {
     }
 }
 
-/// Returns the registries from which the namespace's releases have images, and Docker's.
+/// Returns the registries of all images in the namespace's releases, plus Docker Hub.
 async fn registries(session: &Session) -> Result<BTreeSet<String>, Failure> {
     let releases =
         session.list(&Resource::of_kind(Kind::Release).path(Some(&session.namespace), None), false).await?;

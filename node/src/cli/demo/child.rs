@@ -1,4 +1,4 @@
-//! Runs one node as a child process. The child stops when its standard input ends.
+//! Runs one demo node as a child process, which exits when its standard input closes.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -13,19 +13,19 @@ use tokio::sync::{oneshot, watch};
 
 use crate::cli::failure::Failure;
 
-/// Longest wait until a node serves.
+/// Timeout for a node to report that it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait until a node stops. After that the demo kills it.
+/// Grace period for a node to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of log lines shown for a dead node.
+/// Number of trailing log lines shown for a node that died.
 const TAIL_LINES: usize = 12;
 
-/// The addresses that a node reports when it begins to serve.
+/// Addresses from the `ready` line that a node logs when it starts serving.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ready {
-    /// The URL of the API.
+    /// URL of the node's HTTP API.
     pub(super) api: String,
-    /// The address for QUIC.
+    /// QUIC listen address for replication.
     pub(super) quic: String,
 }
 
@@ -42,7 +42,7 @@ impl Ready {
 
 type Tail = Arc<Mutex<VecDeque<String>>>;
 
-/// A running node.
+/// Handle to the child process of a demo node.
 #[derive(Debug)]
 pub(super) struct Child {
     name: String,
@@ -50,13 +50,13 @@ pub(super) struct Child {
     log: PathBuf,
     stdin: Option<ChildStdin>,
     tail: Tail,
-    /// The exit status, once the node has ended.
+    /// Exit status, set once the process has exited.
     ended: watch::Receiver<Option<String>>,
     kill: Option<oneshot::Sender<()>>,
 }
 
 impl Child {
-    /// Starts this program with other arguments, and waits until it serves.
+    /// Spawns this binary with `arguments`, and waits until the node reports that it is ready.
     pub(super) async fn start(
         name: &str,
         dir: &Path,
@@ -68,8 +68,8 @@ impl Child {
         let log = dir.join(format!("{name}.log"));
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-        // A terminal sends Ctrl-C to its whole process group. The nodes get their own groups, so that the demo stops
-        // them itself.
+        // A terminal sends Ctrl-C to its whole foreground process group. Give each node its own group, so that the demo
+        // controls the shutdown.
         command.process_group(0).kill_on_drop(true);
         for (variable, _) in std::env::vars_os() {
             if variable.to_string_lossy().starts_with("DRIFTLESS_") {
@@ -81,7 +81,7 @@ impl Child {
         }
         let failed = |source| Failure::io("start", name.to_owned(), source);
         let mut process = command.spawn().map_err(failed)?;
-        let stderr = process.stderr.take().expect("it was asked for");
+        let stderr = process.stderr.take().expect("stderr is piped");
         let stdin = process.stdin.take();
         let pid = process.id().unwrap_or_default();
         let file = tokio::fs::OpenOptions::new().create(true).append(true).open(&log).await;
@@ -95,12 +95,12 @@ impl Child {
             let status = tokio::select! {
                 status = process.wait() => status,
                 Ok(()) = killed => {
-                    // The process may already have ended by itself.
+                    // The process may already have exited.
                     let _ = process.start_kill();
                     process.wait().await
                 }
             };
-            // The log must have the last lines before the demo reports the end.
+            // Drain the log before reporting the exit, so that the report includes the last lines.
             let _ = reading.await;
             let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
             ended_sender.send_replace(Some(how));
@@ -130,7 +130,7 @@ impl Child {
         self.pid
     }
 
-    /// Waits for the node's end, and returns its exit status.
+    /// Waits for the process to exit, and returns its exit status.
     pub(super) async fn ended(&mut self) -> String {
         match self.ended.wait_for(Option::is_some).await {
             Ok(how) => how.clone().unwrap_or_default(),
@@ -138,14 +138,14 @@ impl Child {
         }
     }
 
-    /// Returns the message about a dead node, with the end of its log.
+    /// Formats the message for a node that died: its exit status and the tail of its log.
     pub(super) fn obituary(&self, how: &str) -> String {
         let tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
         let lines: String = tail.iter().map(|line| format!("\n  | {line}")).collect();
         format!("{} ended: {how}; the end of {}:{lines}", self.name, self.log.display())
     }
 
-    /// Closes the node's standard input and waits. It kills a node that does not stop in time.
+    /// Closes the node's standard input and waits for it to exit, killing it after `STOP_TIMEOUT`.
     pub(super) async fn stop(&mut self) {
         drop(self.stdin.take());
         if tokio::time::timeout(STOP_TIMEOUT, self.ended()).await.is_ok() {
@@ -164,7 +164,8 @@ impl Child {
     }
 }
 
-/// Copies a node's output into its log, keeps the last lines, and reports the line `ready`.
+/// Copies a node's stderr to its log file, keeps the last lines in `tail`, and signals `ready` when the ready line
+/// appears.
 async fn read_log(
     mut stderr: BufReader<tokio::process::ChildStderr>,
     mut file: tokio::fs::File,
@@ -190,7 +191,7 @@ async fn read_log(
         if let Some(said) = Ready::parse(&text)
             && let Some(ready) = ready.take()
         {
-            // The send fails if the demo has given up on the node.
+            // The send fails if the demo has already timed out waiting for the node.
             let _ = ready.send(said);
         }
         let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);

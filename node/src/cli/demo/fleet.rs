@@ -1,4 +1,4 @@
-//! The nodes of a demo. The fleet starts them in the order in which they join, lists them, and stops them.
+//! The running nodes of a demo: starts them in join order, writes their list, and stops them.
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -15,18 +15,18 @@ use crate::cli::client::context::Session;
 use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 
-/// Most nodes that start at a time.
+/// Maximum number of edges that start concurrently.
 const STARTS_MAX: usize = 4;
 /// Any free port on loopback.
 const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-/// A running demo.
+/// All running nodes of a demo.
 pub(super) struct Fleet {
     dir: PathBuf,
     nodes: Vec<Node>,
 }
 
-/// A running node.
+/// One running node of the demo, with its plan, addresses and process.
 pub(super) struct Node {
     pub(super) planned: Planned,
     pub(super) ready: Ready,
@@ -35,7 +35,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Opens a session with the node, as its local operator.
+    /// Opens an API session with the node, using its admin kubeconfig.
     pub(super) fn session(&self) -> Result<Session, Failure> {
         session(&self.planned.data_dir)
     }
@@ -76,7 +76,7 @@ impl Fleet {
                 start(&self.dir, hub, self.nodes.first().map(|node| node.planned.clone()), &[]).await?;
             self.nodes.push(node);
         }
-        // An edge dials the hub of its region first. The other hubs serve it while that one is down.
+        // An edge dials its own region's hub first, and fails over to the other hubs.
         let hubs: Vec<(String, String, Planned)> = self
             .nodes
             .iter()
@@ -96,14 +96,14 @@ impl Fleet {
         while let Some(node) = started.next().await {
             match node {
                 Ok(node) => self.nodes.push(node),
-                // The remaining nodes still start, so that the demo knows each and can stop it in order.
+                // Let the remaining starts finish, so that every started node is tracked and stopped cleanly.
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
         failure.map_or(Ok(()), Err)
     }
 
-    /// Writes the list of nodes, and replaces the file atomically.
+    /// Atomically writes the list of nodes to the file `name` in the demo directory.
     pub(super) fn write_list(&self, name: &str) -> Result<(), Failure> {
         let listed: Vec<Listed> = self
             .nodes
@@ -127,7 +127,7 @@ impl Fleet {
         written.map_err(|source| Failure::io("write", target.display().to_string(), source))
     }
 
-    /// Waits for the next node to die, and returns a message about it.
+    /// Waits for the next node to exit, and returns a report with the command that restarts it.
     pub(super) async fn next_death(&mut self) -> String {
         let deaths = self.nodes.iter_mut().filter(|node| !node.mourned).map(|node| {
             Box::pin(async move {
@@ -157,7 +157,7 @@ impl Fleet {
     }
 }
 
-/// Starts a node. A new node joins with a token of the given hub. Without a hub, it creates the fleet.
+/// Starts a node. A new node joins with a token issued by the hub `joins`, or creates the fleet if there is none.
 async fn start(
     dir: &Path,
     planned: &Planned,

@@ -1,7 +1,7 @@
-//! Loads the data of a demo: the samples in this program, or a directory of files.
+//! Loads a demo's data: the built-in samples, or a directory of files.
 //!
-//! Resources of operators go to the first hub. Resources that a site writes itself, such as its machines, go to that
-//! site's edge.
+//! Operator-written resources go to the first hub. Resources that a site writes itself, such as its machines, go to
+//! that site's edge.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,10 +23,10 @@ const SAMPLES: [(&str, &str); 4] = [
     ("samples/30-overrides.yaml", include_str!("../../../samples/30-overrides.yaml")),
     ("samples/40-machines.yaml", include_str!("../../../samples/40-machines.yaml")),
 ];
-/// The reason that the history shows for loaded resources.
+/// Change reason recorded in the history of loaded resources.
 const REASON: &str = "loaded by the demo";
 
-/// Loads the samples.
+/// Applies the built-in sample manifests.
 pub(super) async fn samples(fleet: &Fleet) -> Result<(), Failure> {
     let mut sessions = Sessions::new(fleet)?;
     for (name, text) in SAMPLES {
@@ -37,7 +37,7 @@ pub(super) async fn samples(fleet: &Fleet) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Loads every file below a directory. The content of a file decides how it is loaded.
+/// Loads every file under `dir`, applying manifests and importing other formats, as detected from the content.
 pub(super) async fn directory(fleet: &Fleet, dir: &Path) -> Result<(), Failure> {
     let mut sessions = Sessions::new(fleet)?;
     for path in files(dir)? {
@@ -60,7 +60,7 @@ pub(super) async fn directory(fleet: &Fleet, dir: &Path) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Sessions with the nodes that the demo writes to.
+/// API sessions for loading data: one with the first hub, and one per edge, opened on demand.
 struct Sessions<'a> {
     fleet: &'a Fleet,
     hub: Session,
@@ -112,7 +112,7 @@ impl<'a> Sessions<'a> {
         let mut options = Options { namespace: self.namespace().to_owned(), ..Options::default() };
         let session = match format {
             Format::HelmIndex | Format::SiteCsv | Format::Hiera => &self.hub,
-            // Machines belong to a site: the one named in the file's name, or else the first.
+            // Machines belong to a site: use the one that appears in the file name, otherwise the first.
             Format::KubernetesNodes | Format::MachineCsv => {
                 let mut sites = self.fleet.nodes().iter().filter_map(|node| node.planned.site.as_deref());
                 let named = sites.clone().find(|site| name.contains(site)).or_else(|| sites.next());
@@ -135,7 +135,7 @@ impl<'a> Sessions<'a> {
     }
 }
 
-/// Returns the only site that may write this resource, if there is one.
+/// Returns the site that owns a site-written resource, or `None` for an operator-written one.
 fn owner(manifest: &Manifest) -> Option<String> {
     let kind: Kind = manifest.resource.kind.parse().ok()?;
     let namespace = if manifest.resource.namespaced { manifest.namespace.as_str() } else { "" };
@@ -143,7 +143,7 @@ fn owner(manifest: &Manifest) -> Option<String> {
     document.is_site_written().then(|| document.owner().map(str::to_owned))?
 }
 
-/// Returns whether a file holds Driftless resources.
+/// Returns whether a file contains Driftless manifests.
 fn is_manifest(name: &str) -> Result<bool, Failure> {
     if ![".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! The nodes of a demo: newly planned, or as the last run listed them.
+//! The layout of a demo fleet: planned afresh, or resumed from the previous run's `demo.json`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::cli::failure::Failure;
 
-/// Names of the first regions. Further regions get numbers.
+/// Names of the first six regions. Further regions are numbered.
 const REGIONS: [&str; 6] = ["eu", "us", "ap", "sa", "af", "me"];
 
-/// A node, as `demo.json` lists it.
+/// A node's entry in `demo.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Listed {
     pub(super) name: String,
     pub(super) role: Role,
     pub(super) region: String,
-    /// The site of an edge.
+    /// Site of an edge; `None` for a hub.
     pub(super) site: Option<String>,
-    /// The URL of the API.
+    /// URL of the node's HTTP API.
     pub(super) api: String,
-    /// The address for QUIC.
+    /// QUIC listen address for replication.
     pub(super) quic: String,
     pub(super) pid: u32,
     pub(super) data_dir: PathBuf,
     pub(super) kubeconfig: PathBuf,
 }
 
-/// The role of a node.
+/// Whether a demo node is a hub or an edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Role {
@@ -35,7 +35,7 @@ pub(super) enum Role {
     Edge,
 }
 
-/// A node that the demo is to run.
+/// Specification of a node that the demo will start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Planned {
     pub(super) name: String,
@@ -43,10 +43,10 @@ pub(super) struct Planned {
     pub(super) region: String,
     pub(super) site: Option<String>,
     pub(super) data_dir: PathBuf,
-    /// The address in the last run.
+    /// QUIC address from the previous run, reused if it is still free.
     pub(super) quic: Option<SocketAddr>,
     pub(super) api: Option<SocketAddr>,
-    /// Whether the site gets changes before the others.
+    /// Whether the site is labelled `canary=true`, so that it gets changes before the others.
     pub(super) is_canary: bool,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Plans a new fleet. Sites go to the regions in turn, and the first site of each region is its canary.
+    /// Plans a new fleet. Sites are assigned to regions round-robin, and the first site of each region is its canary.
     pub(super) fn new(dir: &Path, regions: usize, sites: usize) -> Self {
         let region =
             |at: usize| REGIONS.get(at).map_or_else(|| format!("r{}", at + 1), |name| (*name).to_owned());

@@ -1,4 +1,4 @@
-//! `migrate-store` moves the store of a stopped node to another engine.
+//! `migrate-store` converts the store of a stopped node to another storage engine.
 
 use clap::Args;
 use driftless_core::store::{DiskOptions, DiskStore, Store as _, StoreEngine};
@@ -8,13 +8,13 @@ use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
-/// Move the store of a node that is not running to another engine
+/// Convert the store of a stopped node to another storage engine
 ///
-/// The default engine is sled, which writes less for small reports. The engine redb takes about 60 % of the disk
-/// space, and is still developed. After a kill, redb reads its whole file before the node starts. Both engines hold
-/// equal data.
+/// The default engine is sled, which writes less for small status reports. redb needs about 60 % of the disk space and
+/// is still maintained, but after a crash it reads its whole file before the node starts. Both engines store the same
+/// data.
 ///
-/// The move needs disk space for both stores. An interrupted move leaves the old store unchanged. The old store is
+/// The migration needs disk space for both stores. If it is interrupted, the old store is unchanged. The old store is
 /// kept for a week.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -22,7 +22,7 @@ Examples:
   driftless migrate-store --to redb --data-dir /var/lib/driftless
   driftless migrate-store --to sled --data-dir edge")]
 pub struct MigrateStore {
-    /// sled or redb
+    /// Target engine: sled or redb
     #[arg(long, value_name = "ENGINE")]
     pub to: StoreEngine,
 }

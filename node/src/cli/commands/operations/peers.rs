@@ -1,4 +1,4 @@
-//! `peers` lists the links of a node, cuts them, and heals them.
+//! `peers` lists a node's replication links, and cuts or heals them to force a partition.
 
 use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show the links of a node; cut and heal them
+/// Show a node's replication links, or cut and heal them
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -25,35 +25,35 @@ Examples:
   driftless peers heal"
 )]
 pub struct Peers {
-    /// The change to make; without one, the command lists the links.
+    /// Subcommand; without one, the links are listed.
     #[command(subcommand)]
     pub action: Option<Action>,
-    /// wide (with lag in bytes and seconds), json, yaml or jsonpath=TEMPLATE
+    /// Output format: wide (adds lag in bytes and seconds), json, yaml or jsonpath=TEMPLATE
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
-    /// Print no header line
+    /// Omit the header line
     #[arg(long)]
     pub no_headers: bool,
 }
 
-/// The changes to links.
+/// Subcommands of `peers`.
 #[derive(Debug, Subcommand)]
 pub enum Action {
-    /// Refuse sessions with a peer at this node, until healed or the node restarts
+    /// Block this node's sessions with a peer until the link is healed or the node restarts
     Cut {
-        /// The peer, as `peers` names it
+        /// Peer name, as listed by `peers`
         #[arg(required_unless_present = "all", conflicts_with = "all")]
         name: Option<String>,
         /// Cut all peers
         #[arg(long)]
         all: bool,
-        /// Heal the link after this time, as in 10m
+        /// Heal the link automatically after this duration, such as 10m
         #[arg(long = "for", value_name = "TIME")]
         duration: Option<String>,
     },
-    /// Allow sessions again
+    /// Allow sessions with a cut peer again
     Heal {
-        /// The peer; every cut is healed unless given
+        /// Peer name [default: all cut peers]
         #[arg(conflicts_with = "all")]
         name: Option<String>,
         /// Heal all peers
@@ -102,7 +102,7 @@ async fn cut(session: &Session, name: Option<String>, duration: Option<String>) 
     if let Some(text) = &duration
         && parse_duration(text).is_none()
     {
-        return Err(Failure::Usage(format!("--for: {text:?} is no duration such as 10m")));
+        return Err(Failure::Usage(format!("--for: {text:?} is not a duration such as 10m")));
     }
     let peer = name.unwrap_or_else(|| "all".to_owned());
     let mut body = json!({"peer": peer});
@@ -119,7 +119,7 @@ async fn heal(session: &Session, name: Option<String>) -> Result<(), Failure> {
     let answer = session.post(&Query::new("/v1/peers/heal"), &json!({"peer": peer})).await?;
     match answer["wasCut"].as_bool() {
         Some(false) if peer == "all" => {
-            print::out("no peer was cut here; the node tries its links at once\n")
+            print::out("no peer was cut here; the node reconnects immediately\n")
         }
         Some(false) => print::out(&format!("{} was not cut here\n", shown(&peer))),
         _ => print::out(&format!("{} healed\n", shown(&peer))),

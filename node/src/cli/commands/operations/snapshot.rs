@@ -1,4 +1,4 @@
-//! `snapshot` backs up a node, and restores it from the backup.
+//! `snapshot` backs up a node and restores it from a backup.
 
 use std::path::PathBuf;
 
@@ -12,18 +12,18 @@ use crate::cli::client::query::Query;
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 
-/// Permissions of a snapshot. It holds all data of the node, and with --with-keys also its secret keys.
+/// File mode of a snapshot, which contains all of the node's data and, with --with-keys, its private keys.
 const FILE_MODE: u32 = 0o600;
 
-/// Back up a node, and restore it from the backup
+/// Back up a node, or restore it from a backup
 ///
-/// A running node writes its state at one moment, and keeps serving. A snapshot holds every event, and no keys unless
-/// you ask for them. A node restored without keys has to join the fleet again with a token. With the keys, any holder
-/// of the file can act as the node. A snapshot holds no join tokens, and of a node's settings only its names, its
-/// store's engine and a hub's --advertise.
+/// A running node writes a point-in-time snapshot and keeps serving. The snapshot contains every event, but no keys
+/// unless you pass --with-keys. A node restored without keys must rejoin the fleet with a token. With keys, anyone who
+/// has the file can impersonate the node. A snapshot contains no join tokens, and of the node's settings only its
+/// names, its storage engine and a hub's --advertise.
 ///
-/// The restored node gets the events that it wrote after the snapshot back from its peers. Until then it refuses
-/// changes (503), because they would build on an older state.
+/// The restored node recovers the events that it wrote after the snapshot from its peers. Until then it rejects writes
+/// (503), because they would be based on stale state.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -34,28 +34,28 @@ Examples:
 pub enum Snapshot {
     /// Write a snapshot of the running node
     Save {
-        /// The file, written completely or not at all
+        /// Output file, written atomically
         file: PathBuf,
-        /// Include the node's secret keys
+        /// Include the node's private keys
         ///
-        /// Keep the file as safe as the keys. This option requires the admin.kubeconfig of the node's own data
+        /// Protect the file as you would the keys. This option requires the admin.kubeconfig from the node's own data
         /// directory.
         #[arg(long)]
         with_keys: bool,
     },
-    /// Make a data directory from a snapshot; no node may run there
+    /// Create a data directory from a snapshot; no node may be running in it
     Restore {
-        /// The file, or - for standard input
+        /// Snapshot file, or - for standard input
         file: String,
-        /// Accept changes without waiting for peers, because no other node has the events written after the snapshot
+        /// Accept writes without waiting for peers; use when no other node has the events written after the snapshot
         #[arg(long)]
         alone: bool,
     },
-    /// Show the contents of a snapshot, and check every checksum and signature, without asking a node
+    /// Show a snapshot's contents and verify all checksums and signatures, offline
     Inspect {
-        /// The file, or - for standard input
+        /// Snapshot file, or - for standard input
         file: String,
-        /// json, yaml or jsonpath=TEMPLATE
+        /// Output format: json, yaml or jsonpath=TEMPLATE
         #[arg(long, short, value_name = "FORM")]
         output: Option<String>,
     },

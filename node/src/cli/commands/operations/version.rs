@@ -1,4 +1,4 @@
-//! `version` prints the versions of this program, of the node, and of all nodes of the fleet.
+//! `version` prints the versions of the client, the node and, optionally, all nodes of the fleet.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +17,10 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show the versions of this program and of the node
+/// Show the client and node versions
 ///
-/// --nodes lists the hubs and edges that are not revoked, with the version that each last reported, and the
-/// capabilities of this program that it lacks. With --namespace, it lists the edges of that namespace only.
+/// --nodes lists all hubs and edges that are not revoked, with the version that each last reported and the capabilities
+/// of this client that it lacks. With --namespace, only the edges of that namespace are listed.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -28,18 +28,18 @@ Examples:
   driftless version --client
   driftless version --nodes -n shop")]
 pub struct Version {
-    /// Show only the version of this program
+    /// Show only the client version
     #[arg(long)]
     pub client: bool,
-    /// List the version of each hub and edge too
+    /// Also list the version of each hub and edge
     #[arg(long, conflicts_with = "client")]
     pub nodes: bool,
-    /// json or yaml
+    /// Output format: json or yaml
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
 }
 
-/// The part of Kubernetes' `version.Info` that is printed. The commit is empty if the build did not know it.
+/// The printed subset of Kubernetes' `version.Info`. The commit is empty if it was unknown at build time.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct BuildVersion {
@@ -48,11 +48,11 @@ struct BuildVersion {
     git_commit: String,
 }
 
-/// One row of `--nodes`.
+/// One hub or edge in the output of `version --nodes`.
 #[derive(Serialize)]
 struct NodeRow {
     role: &'static str,
-    /// An edge's namespace.
+    /// Namespace of an edge; `None` for a hub.
     #[serde(skip_serializing_if = "Option::is_none")]
     namespace: Option<String>,
     name: String,
@@ -103,7 +103,7 @@ async fn nodes(session: &Session, namespace: Option<&str>) -> Result<Vec<NodeRow
         let (lacks, namespace) = (lacks.map(|it| it.name()).collect(), namespace.map(str::to_owned));
         NodeRow { role, namespace, name: node.name, version: node.version, lacks }
     };
-    // The status of a revoked node stays, so the enrolments decide which nodes count.
+    // A revoked node's status is not deleted, so use enrolments and revocations to decide which nodes to list.
     let revocations = items(session, Kind::Revocation, None).await?;
     let revoked: BTreeSet<&str> = revocations.iter().filter_map(|it| it["spec"]["key"].as_str()).collect();
     let is_enrolled = |node: &&Value| !node["spec"]["key"].as_str().is_some_and(|key| revoked.contains(key));

@@ -1,6 +1,7 @@
 //! `registry mirror` copies the tags of an upstream repository to a hub.
 //!
-//! It is a client of both. So the hub needs no way out and no login, and serves the same whatever the upstream does.
+//! The command is a client of both registries, so the hub needs neither outbound access nor upstream credentials, and
+//! an upstream outage does not affect what it serves.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -26,53 +27,54 @@ use crate::cli::failure::Failure;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 
-/// Most manifests of one tag, with its signatures.
+/// Maximum number of manifests copied for one tag, including its signatures.
 const MANIFESTS_MAX: usize = 1_024;
-/// Most indexes above each other.
+/// Maximum nesting depth of image indexes.
 const DEPTH_MAX: usize = 8;
-/// Tags that may fail in a row before a round ends. The upstream or the hub is then probably away.
+/// Number of consecutive failed tags that ends a round, because the upstream or the hub is probably down.
 const FAILURES_MAX: usize = 5;
-/// Longest pause that an upstream may ask for.
+/// Upper bound on the back-off that a rate-limiting upstream can request.
 const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 
-/// Copy the tags of a repository to a hub, with their signatures, once or on a schedule
+/// Copy a repository's tags and their signatures to a hub, once or periodically
 ///
-/// The hub serves them as NAMESPACE/REGISTRY/REPOSITORY, also while the upstream is away. A tag changes at the hub only
-/// when all of its image is there. The command deletes nothing. At a rate limit it stops asking.
+/// The hub serves them as NAMESPACE/REGISTRY/REPOSITORY, even while the upstream is down. A tag is updated at the hub
+/// only after its whole image has been copied. Nothing is deleted. The command backs off when the upstream rate-limits
+/// it.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   driftless registry mirror docker.io/library/nginx --tags '1.*'
   driftless registry mirror quay.io/shop/till --tags '*' --credentials login.json --every 15m")]
 pub struct Mirror {
-    /// The upstream's repository, without a tag
+    /// Upstream repository, without a tag
     #[arg(value_name = "REPOSITORY")]
     pub repository: String,
-    /// The tags: patterns with commas between them, in which * stands for any text
+    /// Comma-separated tag patterns, in which * matches any text
     #[arg(long, value_name = "PATTERNS")]
     pub tags: String,
-    /// Keep running, and look again after this time [default: look once]
+    /// Keep running and poll the upstream at this interval [default: copy once]
     #[arg(long, value_name = "DURATION", value_parser = interval)]
     pub every: Option<Duration>,
-    /// The upstream's login, in a file as `docker login` writes it [default: those of Docker, Podman and Helm]
+    /// File with upstream credentials, as written by `docker login` [default: those of Docker, Podman and Helm]
     #[arg(long, value_name = "FILE")]
     pub credentials: Option<PathBuf>,
-    /// The most that one tag may add, with all its platforms
+    /// Maximum size that one tag may add, across all its platforms
     #[arg(long, value_name = "SIZE", default_value = "20GB", value_parser = size)]
     pub max_size: u64,
-    /// Read the upstream without TLS; one on this machine may always lack it
+    /// Connect to the upstream without TLS; always allowed for an upstream on this machine
     #[arg(long)]
     pub plain_http: bool,
 }
 
-/// One look at the upstream.
+/// One pass that copies all matching tags from the upstream to the hub.
 struct Round<'a> {
     mirror: &'a Mirror,
     session: &'a Session,
     upstream: Arc<Registry>,
-    /// The path of the repository at the hub.
+    /// URL path of the repository in the hub's registry.
     at_hub: String,
-    /// What the present tag has taken so far.
+    /// Blob bytes copied so far for the current tag.
     bytes: u64,
     manifests: usize,
 }
@@ -82,7 +84,7 @@ impl Mirror {
         let reference: Reference =
             self.repository.parse().map_err(|error| Failure::Usage(format!("{error}")))?;
         if self.repository.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) {
-            return Err(Failure::Usage("name the repository alone, and its tags with --tags".to_owned()));
+            return Err(Failure::Usage("give the repository without a tag or digest, and select tags with --tags".to_owned()));
         }
         if let Some(path) = &self.credentials {
             std::fs::File::open(path)
@@ -115,7 +117,7 @@ impl Mirror {
 
 impl Round<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
-        // The hub checks the caller's right before the upstream counts anything.
+        // Check the caller's permission at the hub first, before using up any of the upstream's rate limit.
         self.session
             .post(&Query::new("/v1/content").segment(&self.session.namespace), &json!({"digests": []}))
             .await?;
@@ -140,7 +142,7 @@ impl Round<'_> {
                 }
                 Err(failure) => {
                     note(&format!("Warning: {repository}:{tag}: {}", failure.causes()));
-                    // A fault of the image itself must not keep later tags out for good.
+                    // Count only upstream and hub outages: broken images must not block later tags permanently.
                     let is_of_hub =
                         matches!(&failure, Failure::Client(ClientError::Refused(found)) if found.code >= 500);
                     failures += usize::from(self.manifests == 0 || is_of_hub);
@@ -158,7 +160,7 @@ impl Round<'_> {
         }
     }
 
-    /// Copies an image, its signatures, and at last its tag. Returns whether the hub got anything.
+    /// Copies an image, then its signatures, and sets the tag last. Returns whether anything changed at the hub.
     async fn image(&mut self, tag: &str, all: &BTreeSet<String>) -> Result<bool, Failure> {
         let image = self.resolve(tag).await?;
         self.copy(image, 0).await?;
@@ -181,10 +183,11 @@ impl Round<'_> {
             Some(digest) => Ok(Some(digest)),
             None => upstream.find(&tag).map(|found| found.map(|found| found.digest)),
         });
-        found.await?.ok_or_else(|| Failure::Refused("the upstream lists a tag that it lacks".to_owned()))
+        found.await?.ok_or_else(|| Failure::Refused("the upstream lists the tag but has no manifest for it".to_owned()))
     }
 
-    /// Copies a manifest after all that it names. So a manifest at the hub is whole, and no round copies it again.
+    /// Copies a manifest after everything that it references, so that a manifest at the hub is always complete and
+    /// later rounds can skip it.
     async fn copy(&mut self, digest: Digest, depth: usize) -> Result<(), Failure> {
         let path = self.path("manifests", &digest.to_string());
         if self.digest_at_hub(&path).await?.is_some() {
@@ -201,14 +204,14 @@ impl Round<'_> {
             if child.is_manifest() {
                 Box::pin(self.copy(child.digest, depth + 1)).await?;
             } else if self.digest_at_hub(&self.path("blobs", &child.digest.to_string())).await?.is_none() {
-                let size = child.size.ok_or_else(|| refused("it names a blob without a size"))?;
+                let size = child.size.ok_or_else(|| refused("it references a blob without a size"))?;
                 self.blob(child, size).await?;
             }
         }
         self.put(&path, &media_type, bytes).await
     }
 
-    /// The hub checks the digest, and keeps nothing of a wrong blob.
+    /// Streams a blob from the upstream to the hub, which verifies the digest and discards the blob on a mismatch.
     async fn blob(&mut self, blob: Descriptor, size: u64) -> Result<(), Failure> {
         self.bytes = self.bytes.saturating_add(size);
         if self.bytes > self.mirror.max_size {
@@ -223,7 +226,7 @@ impl Round<'_> {
         pass(self.session, &path, digest, open, ProgressBar::hidden()).await
     }
 
-    /// Points a tag at a manifest that the hub has. Returns whether that changed it.
+    /// Points a tag at a manifest already stored at the hub. Returns whether the tag changed.
     async fn set(&self, tag: &str, digest: Digest) -> Result<bool, Failure> {
         let path = self.path("manifests", tag);
         if self.digest_at_hub(&path).await? == Some(digest) {
@@ -234,7 +237,7 @@ impl Round<'_> {
         let media_type = head.headers.get("content-type").and_then(|value| value.to_str().ok());
         let text = self.session.client.text(Ask::get(source.as_str())).await?;
         if Digest::of(text.as_bytes()) != digest {
-            return Err(Failure::Refused(format!("manifest {digest} is no UTF-8")));
+            return Err(Failure::Refused(format!("manifest {digest} is not valid UTF-8")));
         }
         self.put(&path, media_type.unwrap_or_default(), text.into_bytes()).await.map(|()| true)
     }
@@ -279,9 +282,9 @@ fn interval(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text)
         .filter(|ms| *ms >= 1_000)
         .map(Duration::from_millis)
-        .ok_or("write 1s or more, as in 15m")
+        .ok_or("expected a duration of at least 1s, such as 15m")
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {
-    parse_size(text).ok_or("write a size, as in 500MB")
+    parse_size(text).ok_or("expected a size such as 500MB")
 }

@@ -1,7 +1,7 @@
-//! The files with which each client pulls from a node.
+//! Generates the configuration files that make each registry client pull from a node.
 //!
-//! None of them leaves a way to other registries. After a 404, a client would otherwise run whatever the tag stands for
-//! there.
+//! All of them disable fallback to other registries. Otherwise, after a 404, a client would run whatever image the tag
+//! points to upstream.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use clap::ValueEnum;
 use driftless_content::registry::folder_of;
 use serde_json::json;
 
-/// The user name of Basic authentication. Nodes ignore it.
+/// User name for HTTP Basic authentication. Nodes ignore it and check only the token.
 const USER: &str = "driftless";
 
-/// A client of registries.
+/// A container registry client that `registry settings` can configure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Client {
     /// containerd 1.6 or later, with config_path = "/etc/containerd/certs.d"
@@ -27,14 +27,14 @@ pub enum Client {
     Docker,
 }
 
-/// What a client has to know. Address, namespace and token have no character that needs quoting.
+/// Connection details for a registry client. Address, namespace and token contain no characters that need quoting.
 pub(super) struct Settings {
     pub(super) address: String,
     pub(super) namespace: String,
     pub(super) token: String,
-    /// The fleet's certificate, in PEM.
+    /// The fleet's CA certificate, in PEM.
     pub(super) authority: String,
-    /// The registries whose images Podman gets from the node.
+    /// Upstream registries that Podman redirects to the node.
     pub(super) registries: BTreeSet<String>,
 }
 
@@ -51,7 +51,8 @@ impl Settings {
         format!("#!/bin/sh\n# Lets this machine pull its images from {}.\nset -eu\n{files}", self.address)
     }
 
-    /// `_default` holds for each registry without a folder of its own, and `server` takes the place of that registry.
+    /// Returns the commands that configure containerd. `_default` applies to every registry without its own directory,
+    /// and `server` replaces that registry.
     fn containerd(&self) -> String {
         let Self { address, namespace, .. } = self;
         let hosts = format!(
@@ -80,7 +81,8 @@ impl Settings {
         .concat()
     }
 
-    /// A `location` replaces a registry. A mirror would only come before it.
+    /// Returns the commands that configure Podman. `location` replaces a registry, whereas a mirror would only be tried
+    /// first.
     fn podman(&self) -> String {
         let Self { address, namespace, token, .. } = self;
         let table = |registry: &String| {
@@ -92,7 +94,7 @@ impl Settings {
         let tables: String =
             self.registries.iter().filter(|registry| *registry != address).map(table).collect();
         let folder = format!("/etc/containers/certs.d/{address}");
-        // The client adds the login to those that the file has.
+        // Use `login`, which merges the credential into the existing auth file.
         let login = format!(
             "mkdir -p \"$HOME/.config/containers\"\n\
              \"$(command -v podman || command -v skopeo)\" login --authfile \"$HOME/.config/containers/auth.json\" \\\n    \
@@ -103,7 +105,8 @@ impl Settings {
             + &login
     }
 
-    /// A kubeconfig may have any text around its certificates, and none of it may end the script's file.
+    /// Returns the command that writes the CA certificate. Drops `END` lines, because a kubeconfig may have arbitrary
+    /// text around its certificates and must not terminate the here-document.
     fn certificate(&self, path: &str) -> String {
         let lines: String =
             self.authority.lines().filter(|line| *line != "END").map(|line| format!("{line}\n")).collect();
@@ -115,7 +118,7 @@ impl Settings {
     }
 }
 
-/// Returns the command that writes a file with a mode, and makes its folder.
+/// Returns a shell command that writes `text` to `path` with `mode`, creating parent directories.
 fn file(path: &str, mode: &str, text: &str) -> String {
     format!("install -D -m {mode} /dev/stdin \"${{ROOT:-}}{path}\" <<'END'\n{text}END\n")
 }

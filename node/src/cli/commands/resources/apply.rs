@@ -1,4 +1,4 @@
-//! `apply` creates and changes resources to match manifests, and removes values that the manifests dropped.
+//! `apply` creates and updates resources from manifests by three-way merge, like `kubectl apply`.
 
 use clap::Args;
 use driftless_core::json::pointer;
@@ -17,20 +17,20 @@ use crate::cli::manifest::live::present;
 use crate::cli::manifest::preview::Planned;
 use crate::cli::manifest::{Manifest, each, read, three_way};
 
-/// Most manifests for which unchanged resources are listed. Beyond that, the command only counts them.
+/// Maximum number of manifests for which unchanged resources are listed. Above it, they are only counted.
 const TOLD_MAX: usize = 100;
-/// Most attempts at a change while others keep changing the resource.
+/// Maximum number of attempts to patch a resource that other clients are modifying concurrently.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Create or change resources to match manifests
+/// Create or update resources to match manifests
 ///
-/// The command creates missing resources. In existing ones it sets each value of the manifest that differs. It
-/// removes values that the last apply set and the manifest no longer has. Values that others set stay. The manifest
-/// also settles conflicts at the paths that it sets.
+/// Missing resources are created. In existing ones, each value that differs from the manifest is set, and values that
+/// the last apply set but the manifest no longer has are removed. Values set by others are kept. The manifest also
+/// resolves conflicts at the paths that it sets.
 ///
-/// The command reads all manifests before it sends any. It sends none if together they would change the desired
-/// configuration of more sites than --max-sites allows. For more than 100 manifests, it counts unchanged resources
-/// instead of listing them. `driftless revert --all` takes the whole command back.
+/// All manifests are read before any is sent. None is sent if together they would change the desired configuration of
+/// more sites than --max-sites allows. With more than 100 manifests, unchanged resources are counted instead of listed.
+/// `driftless revert --all` undoes the whole command.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -41,19 +41,19 @@ Examples:
   cat site.yaml | driftless apply -f -
   driftless apply -f profile.yaml --dry-run")]
 pub struct Apply {
-    /// The manifests.
+    /// Manifest files to read.
     #[command(flatten)]
     pub files: Files,
-    /// The reason and the dry run.
+    /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
-    /// The limit on affected sites.
+    /// Limit on the number of affected sites.
     #[command(flatten)]
     pub limit: Limit,
-    /// Bring profiles and channels of apps to the sites in waves; other changes take effect at once
+    /// Roll out changes to profiles and app channels in waves; other changes take effect immediately
     #[arg(long, help_heading = "Rollout")]
     pub rollout: bool,
-    /// The waves and budgets of these rollouts.
+    /// Waves and budgets of the rollouts that `--rollout` starts.
     #[command(flatten)]
     pub pace: Pace,
 }
@@ -64,7 +64,7 @@ impl Apply {
             return Err(Failure::Usage("waves and budgets need --rollout. Nothing was changed.".to_owned()));
         }
         let mut manifests = read(&self.files, &session.namespace)?;
-        // Resources that others refer to go first, so that no site hears of a missing one.
+        // Write referenced resources first, so that no site sees a dangling reference.
         manifests.sort_by_key(|manifest| match manifest.resource.kind {
             "Release" => 0,
             "App" => 1,
@@ -76,7 +76,7 @@ impl Apply {
         if total > TOLD_MAX {
             steps.retain(|step| !step.is_done || (self.rollout && step.can_move()));
         }
-        // `rollout abort` takes a rollout back.
+        // Rollouts need no batch id: they are undone with `rollout abort`, not `revert --all`.
         let batch = batch(steps.iter().filter(|step| !step.is_done && !self.rollout).count())?;
         let how = How {
             batch: batch.as_deref(),
@@ -103,13 +103,15 @@ impl Apply {
         outcome
     }
 
-    /// Applies a manifest so that no site changes, and starts the rollouts that bring it to the sites.
+    /// Applies a manifest while keeping sites on the current revision, then starts the rollouts that deliver the
+    /// change.
     async fn roll_out(&self, session: &Session, step: &Step, how: How<'_>) -> Result<String, Failure> {
         let Step { manifest, conflicts, .. } = step;
         let mut live = session.find(&manifest.path()).await?;
         let is_new = live.is_none();
         if is_new {
-            // A draft applies to no site, so it is the revision from which a new profile moves.
+            // Create a new profile as a draft first. A draft applies to no site, so it can be the rollout's base
+            // revision.
             let mut draft = manifest.clone();
             merge_patch(&mut draft.value, &serde_json::json!({"spec": {"lifecycle": "Draft"}}));
             apply(session, &draft, how).await?;
@@ -131,18 +133,18 @@ impl Apply {
     }
 }
 
-/// A manifest with the existing resource.
+/// A manifest to apply, with the current state of its resource.
 struct Step {
     manifest: Manifest,
     live: Option<Value>,
-    /// Pointers to the paths that the manifest sets and that have a conflict.
+    /// JSON pointers of the paths that the manifest sets and that have an unresolved conflict.
     conflicts: Vec<String>,
     /// Whether the resource already matches the manifest.
     is_done: bool,
 }
 
 impl Step {
-    /// Returns whether a rollout can bring the manifest to the sites. No site runs a new app yet.
+    /// Returns whether the manifest can be delivered by a rollout. A new app cannot, because no site runs it yet.
     fn can_move(&self) -> bool {
         match self.manifest.resource.kind {
             "Profile" => {
@@ -174,7 +176,7 @@ async fn steps(session: &Session, manifests: Vec<Manifest>) -> Result<Vec<Step>,
     Ok(manifests.into_iter().zip(live).map(step).collect())
 }
 
-/// The result for one manifest.
+/// Result of applying one manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli) enum Applied {
     Created,
@@ -192,7 +194,7 @@ impl Applied {
     }
 }
 
-/// The parameters of a write.
+/// Query parameters sent with each write.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::cli) struct How<'a> {
     pub(in crate::cli) reason: Option<&'a str>,
@@ -201,7 +203,8 @@ pub(in crate::cli) struct How<'a> {
     pub(in crate::cli) batch: Option<&'a str>,
 }
 
-/// Collects the changes that the manifests would make together. New sites are left out, because they run nothing yet.
+/// Collects the combined change set of the manifests for the `--max-sites` check. New sites are excluded, because they
+/// run nothing yet.
 fn planned(steps: &[Step], in_waves: bool) -> Planned {
     let mut planned = Planned::default();
     for Step { manifest, live, .. } in
@@ -230,9 +233,11 @@ pub(in crate::cli) async fn apply(
     Ok(make(session, manifest, session.find(&manifest.path()).await?, &[], how, false).await?.0)
 }
 
-/// Applies a manifest to a known state of the resource. `conflicts` names the conflicts that the manifest decides.
+/// Applies a manifest given the resource's current state `live`, retrying on version conflicts. `conflicts` lists the
+/// conflicting paths that the manifest resolves.
 ///
-/// With `in_waves`, sites keep what they run, and the result has the subjects for rollouts.
+/// With `in_waves`, sites stay on their current revision, and the result includes the subjects of the rollouts to
+/// start.
 async fn make(
     session: &Session,
     manifest: &Manifest,
@@ -250,12 +255,12 @@ async fn make(
         Some(live) => live,
         None => match session.post(&parameters(manifest.collection()), &wanted).await {
             Ok(_) => return Ok((Applied::Created, vec![])),
-            // Another client has just created the resource, so the manifest becomes a change to it.
+            // Another client created the resource concurrently; patch it instead.
             Err(failure) if failure.is_already_there() => session.get(&manifest.path()).await?,
             Err(failure) => return Err(failure),
         },
     };
-    // A patch can settle a conflict with a value, but not with a map that has entries.
+    // A patch can resolve a conflict to a plain value, but not to a non-empty map, which needs `confirm`.
     let is_map =
         |path: &&String| wanted.pointer(path).and_then(Value::as_object).is_some_and(|map| !map.is_empty());
     let (maps, values): (Vec<&String>, Vec<&String>) = conflicts.iter().partition(is_map);
@@ -273,7 +278,7 @@ async fn make(
             break;
         }
         let is_outdated = three_way::is_outdated(&manifest.value, &live);
-        // The version makes the node refuse if another change came in between, because the patch may then differ.
+        // Optimistic concurrency: the node rejects the patch if the resource has changed since it was computed.
         let read_at = if is_outdated { &manifest.value } else { &live };
         patch["metadata"]["resourceVersion"] = read_at["metadata"]["resourceVersion"].clone();
         match session.merge_patch(&parameters(manifest.path()), &patch).await {
@@ -294,7 +299,8 @@ async fn make(
     Ok((outcome, subjects))
 }
 
-/// Adds the manifest's value at a path to the patch, even if the resource already shows that value.
+/// Adds the manifest's value at `path` to the patch even if the resource already has it, so that the write resolves a
+/// conflict there.
 fn name(patch: &mut Value, path: &str, wanted: &Value) {
     let Some(value) = wanted.pointer(path) else { return };
     let mut at = patch;

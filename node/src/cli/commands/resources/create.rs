@@ -1,4 +1,4 @@
-//! `create` and `replace` send manifests unchanged.
+//! `create` and `replace` send manifests as they are, without merging.
 
 use clap::Args;
 
@@ -7,20 +7,20 @@ use crate::cli::client::context::Session;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::{each, read};
 
-/// Create resources from manifests; the node refuses existing ones
+/// Create resources from manifests; fails for resources that already exist
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   driftless create -f site.yaml
   driftless create -f override.yaml --reason 'INC-42 second till'")]
 pub struct Create {
-    /// The manifests.
+    /// Manifest files to read.
     #[command(flatten)]
     pub files: Files,
-    /// The reason and the dry run.
+    /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
-    /// The limit on affected sites.
+    /// Limit on the number of affected sites.
     #[command(flatten)]
     pub limit: Limit,
 }
@@ -46,13 +46,13 @@ Examples:
   driftless get profile/store-base -o yaml > profile.yaml
   driftless replace -f profile.yaml")]
 pub struct Replace {
-    /// The manifests.
+    /// Manifest files to read.
     #[command(flatten)]
     pub files: Files,
-    /// The reason and the dry run.
+    /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
-    /// The limit on affected sites.
+    /// Limit on the number of affected sites.
     #[command(flatten)]
     pub limit: Limit,
 }

@@ -14,8 +14,8 @@ use crate::cli::output::print;
 
 /// Delete resources
 ///
-/// The command needs --yes to delete all resources of a kind, or all that a selector matches. It deletes nothing if
-/// that would change the desired configuration of more sites than --max-sites allows.
+/// Deleting all resources of a kind, or all that match a selector, requires --yes. Nothing is deleted if that would
+/// change the desired configuration of more sites than --max-sites allows.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -27,19 +27,19 @@ pub struct Delete {
     /// KIND/NAME…, KIND NAME…, or KIND with --all or -l
     #[arg(required_unless_present = "filenames", conflicts_with = "filenames")]
     pub names: Vec<String>,
-    /// A file, a directory, or - for standard input; may be repeated
+    /// Manifest file, directory, or - for standard input; may be repeated
     #[arg(long = "filename", short = 'f', value_name = "FILE")]
     pub filenames: Vec<String>,
-    /// Read subdirectories, too
+    /// Read directories recursively
     #[arg(long, short = 'R')]
     pub recursive: bool,
     /// Delete every resource of the kind
     #[arg(long, conflicts_with = "selector")]
     pub all: bool,
-    /// Delete all resources with these labels
+    /// Delete all resources that match this label selector
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
-    /// The options for the deletion.
+    /// Options shared by the commands that delete resources.
     #[command(flatten)]
     pub removal: Removal,
 }
@@ -86,7 +86,7 @@ impl Delete {
                 }
                 Named::One(..) => {
                     return Err(Failure::Usage(
-                        "a name does not go with --all or -l; leave one out".to_owned(),
+                        "a name cannot be combined with --all or -l".to_owned(),
                     ));
                 }
                 Named::All(resource) if self.all || self.selector.is_some() => {
@@ -95,7 +95,7 @@ impl Delete {
                 }
                 Named::All(resource) => {
                     return Err(Failure::Usage(format!(
-                        "which {}? Name them, or say --all or -l LABELS",
+                        "which {}? Name them, or pass --all or -l LABELS",
                         resource.plural
                     )));
                 }
@@ -107,7 +107,8 @@ impl Delete {
         }
         if wide && !self.removal.limit.yes && self.removal.intent.dry_run().is_none() {
             return Err(Failure::Refused(format!(
-                "this deletes {} resources of namespace {}; say --yes if that is meant, or look with --dry-run. Nothing was deleted.",
+                "this deletes {} resources of namespace {}; pass --yes to confirm, or preview with \
+                 --dry-run. Nothing was deleted.",
                 targets.len(),
                 session.namespace
             )));

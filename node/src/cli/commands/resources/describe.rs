@@ -1,4 +1,4 @@
-//! `describe` prints a resource for people, with its last changes and its conflicts.
+//! `describe` prints a resource in human-readable form, with its recent changes and conflicts.
 
 use clap::Args;
 use driftless_fleet::clock::now_ms;
@@ -16,10 +16,10 @@ use crate::cli::output::table::align;
 
 /// The number of recent changes shown.
 const CHANGES_SHOWN: usize = 5;
-/// The column at which values of the first fields start.
+/// Column at which the values of the header fields (name, labels and so on) start.
 const INDENT: usize = 14;
 
-/// Show resources in detail, with their last changes and conflicts
+/// Show resources in detail, with their recent changes and conflicts
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -29,7 +29,7 @@ pub struct Describe {
     /// KIND, KIND NAME… or KIND/NAME…
     #[arg(required = true)]
     pub names: Vec<String>,
-    /// Only resources with these labels
+    /// Only resources that match this label selector
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
 }
@@ -74,7 +74,7 @@ async fn describe(session: &Session, resource: Resource, object: Value) -> Resul
         .with("kind", resource.kind)
         .with("name", name)
         .with_some("namespace", Some(namespace));
-    // Namespaces, and resources that only daemons write, may have neither history nor conflicts.
+    // Namespaces and daemon-written resources may have no history or conflicts, so a 404 is not an error.
     if let Some(found) = session.find(&asked).await? {
         let lines = conflicts::lines(&found);
         if !lines.is_empty() {
@@ -113,7 +113,7 @@ fn head(object: &Value) -> String {
     text
 }
 
-/// Formats labels or annotations, one a line, without the manifest that `apply` remembers.
+/// Formats labels or annotations one per line, omitting the last-applied annotation.
 fn map(value: &Value) -> String {
     let entries = value.as_object().into_iter().flatten();
     let shown: Vec<String> = entries
@@ -146,7 +146,7 @@ fn tree(text: &mut String, fields: &Map<String, Value>, depth: usize) {
                 text.push_str(&format!("{indent}{key}:\n"));
                 list(text, items, depth + 1);
             }
-            _ => unreachable!("everything else is short"),
+            _ => unreachable!("all other values are formatted inline"),
         }
     }
 }
@@ -158,7 +158,7 @@ fn list(text: &mut String, items: &[Value], depth: usize) {
             Value::Object(fields) => {
                 let mut below = String::new();
                 tree(&mut below, fields, depth + 1);
-                // The first line has the dash of the item.
+                // Replace the first line's indentation with the list item's dash.
                 let rest = below.get(indent.len() + 2..).unwrap_or_default();
                 text.push_str(&format!("{indent}- {rest}"));
             }

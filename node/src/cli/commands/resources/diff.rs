@@ -14,12 +14,12 @@ use crate::cli::manifest::{Manifest, UNDER_WAY_MAX, read, three_way};
 use crate::cli::output::text_diff::unified;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show what apply would change; nothing is changed
+/// Show what apply would change, without changing anything
 ///
-/// Below the differences, the command prints their impact: the number of sites with another desired configuration,
-/// and the changed paths. The node checks the change as it would check the real one, so you need the right to write.
+/// After the diff, the command prints its impact: the number of sites whose desired configuration would change, and the
+/// changed paths. The node validates the change as a server-side dry run, so you need write permission.
 ///
-/// Exit code 0: no difference; 1: some differences; more than 1: an error.
+/// Exit code 0: no differences; 1: differences found; greater than 1: an error.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -27,10 +27,10 @@ Examples:
   driftless diff -f policies/ -R
   driftless diff -f profile.yaml -o jsonpath='{.impact.changed}'")]
 pub struct Diff {
-    /// The manifests.
+    /// Manifest files to compare.
     #[command(flatten)]
     pub files: Files,
-    /// yaml, json or jsonpath=TEMPLATE
+    /// Output format: yaml, json or jsonpath=TEMPLATE
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
 }
@@ -41,7 +41,7 @@ impl Diff {
         let output = Output::parse(self.output.as_deref().unwrap_or_default())
             .map_err(|error| Failure::Usage(error.to_string()))?;
         if output == Output::Name {
-            return Err(Failure::Usage("a difference has no name; use yaml, json or jsonpath".to_owned()));
+            return Err(Failure::Usage("diff does not support -o name; use yaml, json or jsonpath".to_owned()));
         }
         let mut planned = Planned::default();
         let mut differences = Vec::new();
@@ -88,7 +88,7 @@ impl Diff {
     }
 }
 
-/// Returns the resource as the node would store it; `None` if it already matches the manifest.
+/// Returns the resource as the node would store it (by a dry run), or `None` if it already matches the manifest.
 async fn merged(
     session: &Session,
     manifest: &Manifest,
@@ -104,7 +104,7 @@ async fn merged(
     }
 }
 
-/// Formats a resource for comparison, without the fields that nodes add and the manifest that `apply` remembers.
+/// Formats a resource as YAML for diffing, without server-set fields and the last-applied annotation.
 pub(in crate::cli::commands) fn shown(resource: &Value) -> String {
     let mut resource = resource.clone();
     if resource.is_null() {

@@ -1,9 +1,9 @@
 //! `edit` opens a resource in an editor.
 //!
-//! The command sends a merge patch with only the edited fields. Concurrent changes to other fields therefore stay.
+//! The command sends a merge patch with only the edited fields, so concurrent changes to other fields are preserved.
 //!
-//! If the text is invalid or the node refuses it, the editor opens again with the reason on top. Users cancel by
-//! leaving that text unchanged.
+//! If the result is invalid or the node rejects it, the editor reopens with the error at the top. Leaving that text
+//! unchanged cancels the edit.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -25,7 +25,7 @@ use crate::cli::failure::Failure;
 use crate::cli::manifest::{from_documents, three_way};
 use crate::cli::output::print;
 
-/// Most times that the editor opens for one resource.
+/// Maximum number of times that the editor is opened for one resource.
 const ROUNDS_MAX: usize = 100;
 const HINT: &str = "\
 # Edit the resource below, then save it to send it. Lines that begin with # are left out. An unchanged or empty file
@@ -34,20 +34,20 @@ const HINT: &str = "\
 
 /// Edit a resource in an editor
 ///
-/// KUBE_EDITOR names the editor, else EDITOR; without both it is vi.
+/// The editor is taken from KUBE_EDITOR, then EDITOR, and defaults to vi.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   driftless edit profile/store-base
   driftless edit override store-17.replicas --reason 'INC-42 second till'")]
 pub struct Edit {
-    /// KIND/NAME… or KIND NAME…; edited one after the other
+    /// KIND/NAME… or KIND NAME…; edited one at a time
     #[arg(required = true)]
     pub names: Vec<String>,
-    /// The reason and the dry run.
+    /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
-    /// The limit on affected sites.
+    /// Limit on the number of affected sites.
     #[command(flatten)]
     pub limit: Limit,
 }
@@ -87,7 +87,7 @@ impl Edit {
                         match session.merge_patch(&self.limit.on(self.intent.on(path.clone())), &patch).await
                         {
                             Ok(_) => return Ok(true),
-                            // The node may accept another text. Further editing does not help against other errors.
+                            // Reopen the editor only after a rejection by the node. Editing cannot fix other errors.
                             Err(failure @ Failure::Client(ClientError::Refused(_))) => failure,
                             Err(failure) => return Err(file.kept(failure)),
                         }
@@ -105,12 +105,12 @@ impl Edit {
     }
 }
 
-/// Reads the resource from the edited text. Its kind, name and namespace must not change.
+/// Parses the edited text into a resource, checking that its kind, name and namespace are unchanged.
 fn wanted(edited: &str, live: &Value) -> Result<Value, Failure> {
     let namespace = live["metadata"]["namespace"].as_str().unwrap_or_default();
     let manifests = from_documents(parse("edited", edited.as_bytes())?, namespace)?;
     let [manifest] = manifests.as_slice() else {
-        return Err(Failure::Refused("one resource is edited; keep exactly one".to_owned()));
+        return Err(Failure::Refused("the edited file must contain exactly one resource".to_owned()));
     };
     let same = |pointer: &str| manifest.value.pointer(pointer) == live.pointer(pointer);
     match ["/kind", "/metadata/name", "/metadata/namespace"].into_iter().find(|pointer| !same(pointer)) {
@@ -122,7 +122,7 @@ fn wanted(edited: &str, live: &Value) -> Result<Value, Failure> {
     }
 }
 
-/// Returns the saved text below the reason for its refusal.
+/// Returns the edited text with the error prepended as a comment, replacing any earlier header comment.
 fn with_reason(edited: &str, why: &Failure) -> String {
     let said = why.report().unwrap_or_default();
     let reason: String = said.lines().map(|line| format!("# {line}\n")).collect();
@@ -138,7 +138,7 @@ fn lines_of_body(text: &str) -> impl Iterator<Item = &str> {
     text.lines().skip_while(|line| line.starts_with('#'))
 }
 
-/// The file that the editor opens. Dropping it removes the file, unless the user needs the text.
+/// Temporary file that the editor opens. It is removed on drop, unless it holds edits that could not be saved.
 struct File {
     path: PathBuf,
     keep: std::cell::Cell<bool>,
@@ -147,14 +147,14 @@ struct File {
 impl File {
     fn new(name: &str) -> Result<Self, Failure> {
         let path = std::env::temp_dir().join(format!("driftless-edit-{name}-{}.yaml", std::process::id()));
-        // `create_new` refuses existing files and links, which may belong to others. Only the owner can read the new
-        // file.
+        // `create_new` fails on existing files and symlinks, which another user may have planted. The file is readable
+        // only by its owner.
         let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         made.map_err(|source| Failure::io("create", path.display().to_string(), source))?;
         Ok(Self { path, keep: false.into() })
     }
 
-    /// Opens the editor with a text, and returns the saved text.
+    /// Writes `offered` to the file, runs the editor, and returns the saved text.
     async fn edited(&self, offered: &str) -> Result<String, Failure> {
         let shown = || self.path.display().to_string();
         let written = OpenOptions::new().write(true).truncate(true).open(&self.path);
@@ -165,7 +165,7 @@ impl File {
         driftless_format::text::read_file(&self.path).map_err(|source| Failure::io("read", shown(), source))
     }
 
-    /// Keeps the file, and adds its path to the error.
+    /// Marks the file to be kept on drop, and returns `failure` with the file's path appended.
     fn kept(&self, failure: Failure) -> Failure {
         self.keep.set(true);
         let said = failure.report().unwrap_or_default();
@@ -180,7 +180,7 @@ impl File {
 impl Drop for File {
     fn drop(&mut self) {
         if !self.keep.get() {
-            // The system cleans the directory for temporary files, so a failure here does no harm.
+            // Ignore errors: the system cleans up the temporary directory eventually.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -189,14 +189,15 @@ impl Drop for File {
 async fn open_editor(path: &Path) -> Result<(), Failure> {
     let named = |name: &str| std::env::var(name).ok().filter(|editor| !editor.trim().is_empty());
     let editor = named("KUBE_EDITOR").or_else(|| named("EDITOR")).unwrap_or_else(|| "vi".to_owned());
-    // The shell splits the command, because the variables may contain options.
+    // Run through the shell, because the editor variable may contain arguments.
     let status = Command::new("sh").arg("-c").arg(format!("{editor} \"$0\"")).arg(path).status().await;
     let status = status.map_err(|source| Failure::io("start", editor.clone(), source))?;
     if status.success() {
         Ok(())
     } else {
         Err(Failure::Refused(format!(
-            "the editor {editor:?} ended with {status}; KUBE_EDITOR or EDITOR name another. Nothing was changed"
+            "the editor {editor:?} ended with {status}; set KUBE_EDITOR or EDITOR to use another. Nothing \
+             was changed"
         )))
     }
 }

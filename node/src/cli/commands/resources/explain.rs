@@ -13,7 +13,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::print;
 use crate::cli::output::table::align;
 
-/// Deepest level that `--recursive` shows.
+/// Maximum field depth that `--recursive` shows.
 const DEPTH_MAX: usize = 12;
 
 /// List the kinds that the node serves
@@ -23,10 +23,10 @@ Examples:
   driftless api-resources
   driftless api-resources -o name")]
 pub struct ApiResources {
-    /// name: print only the names
+    /// Output format: name prints only the names, wide adds the verbs
     #[arg(long, short, value_parser = ["name", "wide"])]
     pub output: Option<String>,
-    /// Print no header line
+    /// Omit the header line
     #[arg(long)]
     pub no_headers: bool,
 }
@@ -43,13 +43,13 @@ pub struct Explain {
     /// KIND or KIND.field.field
     #[arg(required_unless_present = "all", conflicts_with = "all")]
     pub path: Option<String>,
-    /// Print every field of every kind that this version knows, without asking a node
+    /// Print every field of every kind known to this version, without contacting a node
     #[arg(long, requires = "output")]
     pub all: bool,
-    /// The format of --all
+    /// Output format for --all
     #[arg(long, short, value_parser = ["markdown"], requires = "all")]
     pub output: Option<String>,
-    /// List all fields below, by name and type
+    /// List all nested fields by name and type
     #[arg(long)]
     pub recursive: bool,
 }
@@ -97,7 +97,7 @@ impl ApiResources {
 }
 
 impl Explain {
-    /// Prints the reference of all kinds.
+    /// Prints the Markdown field reference for all kinds (`explain --all`).
     pub(in crate::cli) fn reference(&self) -> Result<(), Failure> {
         print::out(&markdown::reference(&schemas()))
     }
@@ -117,7 +117,7 @@ impl Explain {
                 let known: Vec<&String> = schemas.fields(schema).map(|(name, _)| name).collect();
                 let parent = [&[resource.singular], &fields[..at]].concat().join(".");
                 let hint = if known.is_empty() {
-                    "it takes any fields".to_owned()
+                    "it accepts arbitrary fields".to_owned()
                 } else {
                     format!(
                         "it has {}",
@@ -161,7 +161,7 @@ impl Explain {
     }
 }
 
-/// The schemas of an OpenAPI document, version 3.
+/// The `components.schemas` map of an OpenAPI v3 document.
 struct Schemas<'a>(&'a Value);
 
 impl<'a> Schemas<'a> {
@@ -170,14 +170,14 @@ impl<'a> Schemas<'a> {
         schemas.find(|schema| schema["x-kubernetes-group-version-kind"][0]["kind"] == kind)
     }
 
-    /// Follows a reference. Kubernetes wraps some references into `allOf`.
+    /// Resolves a `$ref`, including one that is wrapped in `allOf` as Kubernetes does.
     fn resolved(&self, schema: &'a Value) -> &'a Value {
         let reference = schema["$ref"].as_str().or_else(|| schema["allOf"][0]["$ref"].as_str());
         let named = reference.and_then(|reference| reference.strip_prefix("#/components/schemas/"));
         named.and_then(|name| self.0.get(name)).unwrap_or(schema)
     }
 
-    /// Returns the object that has the fields: the items of a list, or else the schema itself.
+    /// Returns the schema that declares the properties: the item schema for an array, otherwise the schema itself.
     fn shape(&self, schema: &'a Value) -> &'a Value {
         let schema = self.resolved(schema);
         if schema["items"].is_object() { self.shape(&schema["items"]) } else { schema }

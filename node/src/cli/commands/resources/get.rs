@@ -1,4 +1,4 @@
-//! `get` prints resources as a table, as objects, or in selected parts.
+//! `get` prints resources as a table, as JSON or YAML, or as selected fields.
 
 use clap::Args;
 use hyper::http::uri::PathAndQuery;
@@ -32,25 +32,25 @@ pub struct Get {
     /// KIND, KIND,KIND, KIND NAME…, KIND/NAME…, or all
     #[arg(required_unless_present = "raw", conflicts_with = "raw")]
     pub names: Vec<String>,
-    /// A path of the node's API, as in /v1/digest; the answer is printed unchanged
+    /// Request this API path, such as /v1/digest, and print the response unchanged
     #[arg(long, value_name = "PATH")]
     pub raw: Option<String>,
-    /// The output format.
+    /// Output options.
     #[command(flatten)]
     pub shown: Shown,
-    /// Only resources with these labels, as in class=store,country!=de
+    /// Only resources that match this label selector, such as class=store,country!=de
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
-    /// Only resources with these fields, as in metadata.name=store-17
+    /// Only resources that match this field selector, such as metadata.name=store-17
     #[arg(long, value_name = "FIELDS")]
     pub field_selector: Option<String>,
     /// Include all namespaces
     #[arg(long, short = 'A')]
     pub all_namespaces: bool,
-    /// Show the resources as they were then: a time, a duration before now, or an event
+    /// Show past state: at a time, a duration ago, or as of an event
     #[arg(long, value_name = "TIME|AGO|EVENT")]
     pub at: Option<String>,
-    /// Keep running, and show changes
+    /// Keep running and print changes
     #[arg(long, short, conflicts_with = "at")]
     pub watch: bool,
     /// Treat a missing resource as success
@@ -58,22 +58,22 @@ pub struct Get {
     pub ignore_not_found: bool,
 }
 
-/// The output format of resources.
+/// Output options of `get`: format, sorting and columns.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Shown {
-    /// wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,…
+    /// Output format: wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,…
     #[arg(long, short, value_name = "FORM")]
     pub output: Option<String>,
-    /// Sort by a field, as in .metadata.creationTimestamp
+    /// Sort by a field, such as .metadata.creationTimestamp
     #[arg(long, value_name = "PATH")]
     pub sort_by: Option<String>,
-    /// Print no header line
+    /// Omit the header line
     #[arg(long)]
     pub no_headers: bool,
-    /// Add a last column with the labels
+    /// Show labels as the last column
     #[arg(long)]
     pub show_labels: bool,
-    /// Include metadata.managedFields, in json and yaml
+    /// Include metadata.managedFields in json and yaml output
     #[arg(long)]
     pub show_managed_fields: bool,
 }
@@ -89,7 +89,7 @@ impl Get {
         let named = parse_named(&self.names)?;
         if self.watch {
             let [one] = named.as_slice() else {
-                return Err(Failure::Usage("-w follows one kind, or one resource".to_owned()));
+                return Err(Failure::Usage("-w can watch only one kind or one resource".to_owned()));
             };
             let path = self.watched(session, one);
             return watch::follow(session, path, &output, self.style(&output), self.shown.show_labels).await;
@@ -104,7 +104,7 @@ impl Get {
         if missing.is_empty() { Ok(()) } else { Err(Failure::Told(1)) }
     }
 
-    /// Returns the resources that exist, and the refusals for missing ones.
+    /// Fetches the named resources. Returns the responses, and the NotFound errors for missing resources.
     async fn answers(
         &self,
         session: &Session,
@@ -234,7 +234,8 @@ impl Get {
             .with_some("fieldSelector", self.field_selector.as_deref())
     }
 
-    /// Returns what the rows of a table have to carry. A sort may need any field.
+    /// Returns the `includeObject` value: how much of each object the table rows must carry. Sorting may need any
+    /// field.
     fn row_object(&self) -> &'static str {
         match self.shown.sort_by {
             Some(_) => "Object",
@@ -243,7 +244,7 @@ impl Get {
         }
     }
 
-    /// Drops what the output does not show of an object or a row. So a long list takes little memory.
+    /// Strips `managedFields` from an object or row unless they are shown, so that long lists use little memory.
     fn reduced(&self, mut item: Value, output: &Output) -> Value {
         if !self.shown.show_managed_fields {
             let object = if output.wants_table() { item.get_mut("object") } else { Some(&mut item) };
@@ -253,14 +254,15 @@ impl Get {
     }
 }
 
-/// Removes the long list of who set which field.
+/// Removes `metadata.managedFields` from an object.
 pub(in crate::cli::commands) fn hide_managed_fields(object: &mut Value) {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("managedFields");
     }
 }
 
-/// Lists only the names of a kind. A table has them first, and costs the node less than whole objects.
+/// Lists only the names of a kind's resources. Requests a table, whose first column is the name, because that is
+/// cheaper for the node than whole objects.
 async fn names(session: &Session, resource: Resource, path: Query) -> Result<Value, Failure> {
     let name = |mut row: Value| Some(row["cells"][0].take());
     let mut table = session.list_with(&path.with("includeObject", "None"), true, name).await?;
@@ -274,12 +276,12 @@ async fn names(session: &Session, resource: Resource, path: Query) -> Result<Val
 
 async fn raw(session: &Session, path: &str) -> Result<(), Failure> {
     if !path.starts_with('/') || path.parse::<PathAndQuery>().is_err() {
-        return Err(Failure::Usage(format!("--raw: {path:?} is no path of an API, as in /v1/digest")));
+        return Err(Failure::Usage(format!("--raw: {path:?} is not an API path such as /v1/digest")));
     }
     print::exact(&session.client.text(Ask::get(path)).await?)
 }
 
-/// Turns an invalid format into an error in the command line.
+/// Converts an invalid output option into a usage error.
 fn usage<T>(parsed: Result<T, crate::cli::output::OutputError>) -> Result<T, Failure> {
     parsed.map_err(|error| Failure::Usage(error.to_string()))
 }
@@ -300,7 +302,7 @@ fn objects(answer: Value) -> Vec<Value> {
     }
 }
 
-/// Joins the tables of consecutive answers for one kind.
+/// Merges the tables of consecutive responses for the same kind.
 fn group_tables(answers: Vec<(Resource, Value)>) -> Vec<(Resource, Value)> {
     let mut groups: Vec<(Resource, Value)> = Vec::new();
     for (resource, mut answer) in answers {
@@ -318,7 +320,7 @@ fn group_tables(answers: Vec<(Resource, Value)>) -> Vec<(Resource, Value)> {
     groups
 }
 
-/// Adds the kind to the names in a table, for output with several kinds.
+/// Prefixes each row's name with its kind, for output that mixes several kinds.
 fn name_rows(resource: Resource, table: &mut Value) {
     for row in table["rows"].as_array_mut().into_iter().flatten() {
         if let Some(name) = row["cells"][0].as_str().map(str::to_owned) {

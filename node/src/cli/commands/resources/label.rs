@@ -24,7 +24,7 @@ Examples:
   driftless label sites -l country=nl wave=first
   driftless label site/store-17 canary-")]
 pub struct Label {
-    /// The resources and the change.
+    /// Resources to change and the labels to set or remove.
     #[command(flatten)]
     pub change: Change,
 }
@@ -36,7 +36,7 @@ Examples:
   driftless annotate profile/store-base owner='team retail'
   driftless annotate profile/store-base owner-")]
 pub struct Annotate {
-    /// The resources and the change.
+    /// Resources to change and the annotations to set or remove.
     #[command(flatten)]
     pub change: Change,
 }
@@ -50,16 +50,16 @@ pub struct Change {
     /// Change every resource of the kind
     #[arg(long, conflicts_with = "selector")]
     pub all: bool,
-    /// Change all resources with these labels
+    /// Change all resources that match this label selector
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
-    /// Change keys that have another value
+    /// Overwrite keys that already have a different value
     #[arg(long)]
     pub overwrite: bool,
-    /// The reason and the dry run.
+    /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
-    /// The limit on affected sites.
+    /// Limit on the number of affected sites.
     #[command(flatten)]
     pub limit: Limit,
 }
@@ -88,7 +88,7 @@ impl Change {
             let (resource, namespace, name) = &target;
             let live = match live {
                 Some(live) => live,
-                // The node's refusal names the missing resource best.
+                // Request the missing resource to get the node's own NotFound error.
                 None => session.get(&resource.path(Some(namespace), Some(name))).await?,
             };
             let fields = patch(&live["metadata"][field], &changes, self.overwrite)
@@ -142,7 +142,8 @@ impl Change {
         }
     }
 
-    /// Splits the words into names and changes. The first word that has a `=` or ends in `-` starts the changes.
+    /// Splits the arguments into resource names and key changes. The changes begin at the first argument that contains
+    /// `=` or ends in `-`.
     fn split(&self) -> Result<(Vec<Named>, Changes), Failure> {
         let is_change = |word: &String| word.contains('=') || word.ends_with('-');
         let at =
@@ -154,12 +155,12 @@ impl Change {
         for named in &named {
             match named {
                 Named::One(..) if is_wide => {
-                    let why = "a name does not go with --all or -l; leave one out";
+                    let why = "a name cannot be combined with --all or -l";
                     return Err(Failure::Usage(why.to_owned()));
                 }
                 Named::All(resource) if !is_wide => {
                     let kinds = resource.plural;
-                    let why = format!("which {kinds}? Name them, or say --all or -l LABELS");
+                    let why = format!("which {kinds}? Name them, or pass --all or -l LABELS");
                     return Err(Failure::Usage(why));
                 }
                 Named::One(..) | Named::All(_) => {}
@@ -170,7 +171,7 @@ impl Change {
     }
 }
 
-/// Returns the patch for a map of texts; `None` if nothing changes.
+/// Returns the merge patch for a label or annotation map, or `None` if nothing changes.
 fn patch(live: &Value, changes: &Changes, overwrite: bool) -> Result<Option<Map<String, Value>>, String> {
     let mut fields = Map::new();
     for (key, value) in changes {

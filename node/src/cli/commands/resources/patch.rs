@@ -1,4 +1,4 @@
-//! `patch` sends a patch unchanged.
+//! `patch` sends a merge patch or JSON patch to the node as given.
 
 use std::path::PathBuf;
 
@@ -22,19 +22,19 @@ pub struct Patch {
     /// KIND/NAME or KIND NAME
     #[arg(required = true, num_args = 1..=2)]
     pub names: Vec<String>,
-    /// merge: an object, null removes (RFC 7396); json: a list of operations (RFC 6902)
+    /// Patch format. merge: an object in which null removes a field (RFC 7396); json: a list of operations (RFC 6902)
     #[arg(long = "type", value_enum, default_value = "merge")]
     pub kind: PatchType,
     /// The patch, as JSON or YAML
     #[arg(long, short, required_unless_present = "patch_file", conflicts_with = "patch_file")]
     pub patch: Option<String>,
-    /// A file with the patch
+    /// Read the patch from this file
     #[arg(long, value_name = "FILE")]
     pub patch_file: Option<PathBuf>,
-    /// The reason and the dry run.
+    /// The `--reason` and `--dry-run` options.
     #[command(flatten)]
     pub intent: Intent,
-    /// The limit on affected sites.
+    /// Limit on the number of affected sites.
     #[command(flatten)]
     pub limit: Limit,
 }
@@ -42,9 +42,9 @@ pub struct Patch {
 /// The format of a patch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum PatchType {
-    /// RFC 7396.
+    /// JSON Merge Patch (RFC 7396)
     Merge,
-    /// RFC 6902.
+    /// JSON Patch (RFC 6902)
     Json,
 }
 
@@ -52,7 +52,7 @@ impl Patch {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let named = resource_names::parse_several(&self.names)?;
         let [(resource, name)] = named.as_slice() else {
-            return Err(Failure::Usage("a patch is for one resource".to_owned()));
+            return Err(Failure::Usage("patch takes exactly one resource".to_owned()));
         };
         let patch = self.read()?;
         let path = resource.path(Some(&session.namespace), Some(name));

@@ -12,13 +12,13 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::{TableStyle, add_labels, render_table};
 use crate::cli::output::{Output, print, render_answer, render_objects};
 
-/// Pause before the command resumes a watch that the node ended.
+/// Delay before resuming a watch that the node closed.
 const RESUME_AFTER: Duration = Duration::from_millis(500);
 
-/// Columns that change with time alone.
+/// Table columns whose values change with the passage of time alone, and which therefore do not count as a change.
 const FOLLOW_THE_CLOCK: [&str; 3] = ["Age", "Last-Seen", "As-Of"];
 
-/// Prints a selection of resources and follows it until the user stops the command.
+/// Lists the selected resources, then prints their changes until the user stops the command.
 pub(in crate::cli::commands) async fn follow(
     session: &Session,
     path: Query,
@@ -39,7 +39,8 @@ pub(in crate::cli::commands) async fn follow(
         let mut lines = session.client.lines(ask).await?;
         while let Some(mut event) = lines.next().await? {
             if event["type"] == "ERROR" && event["object"]["code"] == 410 {
-                // The node restarted, or keeps no older changes. Without a version, it sends the present state.
+                // 410 Gone: the node restarted or no longer has changes that old. Without a version, it resends the
+                // current state.
                 version.clear();
                 break;
             }
@@ -55,7 +56,7 @@ pub(in crate::cli::commands) async fn follow(
                 screen.event(event)?;
             }
         }
-        // The node ends a watch after an hour, and when it restarts.
+        // The node closes a watch after an hour, and when it restarts.
         tokio::time::sleep(RESUME_AFTER).await;
     }
 }
@@ -65,17 +66,16 @@ fn version_of(answer: &Value) -> Result<String, Failure> {
     version.map(str::to_owned).ok_or_else(|| Failure::answer("list", "it has no resourceVersion"))
 }
 
-/// The output so far, as far as the next line depends on it.
+/// Printer for watch output. Remembers column widths and what it last printed for each resource.
 struct Screen<'a> {
     output: &'a Output,
     style: TableStyle,
     /// The longest cell so far, for each column.
     widest: Vec<String>,
-    /// The positions of the columns in [`FOLLOW_THE_CLOCK`].
+    /// Indices of the [`TIME_COLUMNS`] in the table.
     clocks: Vec<usize>,
-    /// A hash of the last output for each resource.
-    ///
-    /// A node that has restarted reports every resource again.
+    /// Hash of the last output for each resource, used to suppress duplicates when a restarted node resends every
+    /// resource.
     told: BTreeMap<String, blake3::Hash>,
 }
 
@@ -93,7 +93,7 @@ impl Screen<'_> {
             self.is_news(&row["object"]["metadata"], &self.without_clocks(row));
         }
         match list["rows"].as_array().is_none_or(Vec::is_empty) {
-            // The first row brings the header.
+            // The header is printed with the first row instead.
             true => Ok(()),
             false => {
                 let text = render_answer(list, self.output, None, self.style)?;
@@ -118,7 +118,7 @@ impl Screen<'_> {
         }
     }
 
-    /// Records the output for a resource, and returns whether it differs from the last one.
+    /// Records the output for a resource, and returns whether it differs from the previous output.
     fn is_news(&mut self, metadata: &Value, told: &Value) -> bool {
         let text = |key: &str| metadata[key].as_str().unwrap_or_default();
         let name = format!("{}/{}", text("namespace"), text("name"));

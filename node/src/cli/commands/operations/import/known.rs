@@ -1,4 +1,4 @@
-//! The resources that exist before an import, reduced to what it compares.
+//! Snapshot of the resources that exist before an import, reduced to the fields that the import compares.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +9,18 @@ use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::three_way::LAST_APPLIED;
 
-/// The manager of the fields that an import of Hiera writes. A later one removes only these.
+/// Field manager name under which a Hiera import writes. A later import removes only fields that this manager owns.
 pub(super) const HIERA_MANAGER: &str = "driftless-hiera";
 
-/// The resources of one kind as JSON, by name. As trees, 100,000 sites would take a gigabyte.
+/// Existing resources of one kind by name, stored as JSON strings because 100,000 parsed sites would take a gigabyte.
 #[derive(Default)]
 pub(super) struct Known(BTreeMap<Box<str>, Box<str>>);
 
-/// An existing resource.
+/// A resource as it exists on the server before the import.
 pub(super) struct Live {
-    /// The parts that people write.
+    /// The user-written fields: name, namespace, labels, annotations, spec and a machine's status.
     pub(super) resource: Value,
-    /// The fields that an import of Hiera wrote last, as in `managedFields`; null if it wrote none.
+    /// The `managedFields` set (`fieldsV1`) owned by the last Hiera import, or null if there is none.
     pub(super) of_hiera: Value,
 }
 
@@ -39,7 +39,7 @@ impl Known {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Live> {
-        let (resource, of_hiera) = serde_json::from_str(self.0.get(name)?).expect("it is kept as JSON");
+        let (resource, of_hiera) = serde_json::from_str(self.0.get(name)?).expect("the entry was serialised as JSON by `list`");
         Some(Live { resource, of_hiera })
     }
 
@@ -51,7 +51,7 @@ impl Known {
 impl Live {
     pub(super) fn of(mut item: Value) -> Self {
         let mut metadata = item["metadata"].take();
-        // An import removes no value of a manifest, so it ignores the one that `apply` remembers.
+        // An import never removes values that `apply` set, so the last-applied annotation is irrelevant here.
         if let Some(annotations) = metadata["annotations"].as_object_mut() {
             annotations.remove(LAST_APPLIED);
         }
@@ -63,7 +63,7 @@ impl Live {
             resource["metadata"][field] = metadata[field].take();
         }
         resource["spec"] = item["spec"].take();
-        // A site writes the status of its machines. Nodes compute that of the other kinds.
+        // Only a machine's status is written by clients and can be imported. Nodes compute the status of other kinds.
         if item["status"].get("ready").is_some() {
             resource["status"] = item["status"].take();
         }

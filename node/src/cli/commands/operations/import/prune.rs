@@ -1,6 +1,6 @@
-//! Finds the profiles and overrides that an earlier import of Hiera made, and this one does not.
+//! Finds profiles and overrides that an earlier Hiera import created and the current import no longer produces.
 //!
-//! The overrides of a site that the table of nodes lacks are not outdated. Another table may have it.
+//! Overrides of a site that is missing from the node table are not outdated, because another table may list that site.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,8 @@ use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::preview::Planned;
 
-/// Names or deletes what is outdated. `given` has the kinds and names of this import.
+/// Reports outdated profiles and overrides, or deletes them with `--prune`. `imported` holds the kind and name of each
+/// resource in the current import.
 pub(super) async fn prune(
     sender: &Sender<'_>,
     given: &BTreeSet<(String, String)>,
@@ -30,7 +31,7 @@ pub(super) async fn prune(
             let spec = &live.resource["spec"];
             let like = spec["selector"]["matchLabels"][LIKE_LABEL].as_str();
             let site = name.split_once('.').map(|(site, _)| site).or(like);
-            // The first release named no manager.
+            // The first release set no field manager, so its imports are recognised by name and reason.
             let is_older = name.contains("hiera")
                 && spec["reason"].as_str().is_some_and(|reason| reason.starts_with("imported: "));
             if (is_older || !live.of_hiera.is_null()) && site.is_none_or(|site| has("Site", site)) {

@@ -1,4 +1,4 @@
-//! Sends one imported resource. It creates a new one, patches a different one, and skips an equal one.
+//! Writes one imported resource: creates it if missing, patches it if different, and skips it if unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::cli::failure::Failure;
 use crate::cli::manifest::preview::Planned;
 use crate::cli::manifest::three_way;
 
-/// Most requests under way, unless the user sets another limit.
+/// Default maximum number of concurrent requests.
 pub(super) const REQUESTS: usize = 16;
 
-/// What a user asks of an import.
+/// Session and options of one `import` command.
 pub(in crate::cli) struct Job<'a> {
     pub(super) session: &'a Session,
     pub(super) options: Options,
@@ -30,9 +30,9 @@ pub(in crate::cli) struct Job<'a> {
     pub(super) concurrency: usize,
     reason: Option<&'a str>,
     pub(super) dry_run: Option<&'static str>,
-    /// Marks the writes as parts of one command.
+    /// Batch id shared by all writes of the import, so that `revert --all` can undo them together.
     pub(super) batch: Option<String>,
-    /// Whether the user or the namespace limits the sites that a file may change.
+    /// Whether `--max-sites` or the namespace limits the number of sites that a file may change.
     pub(super) is_limited: bool,
     pub(super) max_sites: Option<Parameter<'a>>,
     pub(super) max_sites_of_channels: Option<Parameter<'a>>,
@@ -41,16 +41,16 @@ pub(in crate::cli) struct Job<'a> {
     pub(super) prunes: bool,
 }
 
-/// The result for one resource.
+/// Result of importing one resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) plural: &'static str,
     pub(super) outcome: Outcome,
-    /// The words of the node, if it refused.
+    /// Message to show the user: the node's reason for a rejection, or a warning about an outdated resource.
     pub(super) complaint: Option<String>,
 }
 
-/// What became of a resource.
+/// What an import did to one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     Created,
@@ -62,11 +62,11 @@ pub(super) enum Outcome {
     Refused,
 }
 
-/// Sends the resources of one file.
+/// Writes the resources of one imported file to the node.
 pub(super) struct Sender<'a> {
     pub(super) job: &'a Job<'a>,
     format: Format,
-    /// The existing resources, listed once for each kind.
+    /// Cache of existing resources by plural kind name; each kind is listed once.
     known: Mutex<BTreeMap<&'static str, Arc<Known>>>,
 }
 
@@ -89,7 +89,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Returns the path for a write, without a limit.
+    /// Returns the API path for a write, with the reason, dry-run and batch parameters but without `--max-sites`.
     pub(super) fn path(&self, resource: Resource, name: Option<&str>) -> Query {
         let path = resource.path(Some(&self.session.namespace), name);
         path.with_some("reason", self.reason)
@@ -99,7 +99,8 @@ impl<'a> Job<'a> {
 }
 
 impl Sent {
-    /// Takes the answer to a write. A refusal by the node is a result, and any other error ends the import.
+    /// Converts the response to a write into a result. A rejection by the node is recorded; any other error aborts the
+    /// import.
     pub(super) fn of(
         resource: Resource,
         name: &str,
@@ -121,7 +122,8 @@ impl<'a> Sender<'a> {
         Self { job, format, known: Mutex::default() }
     }
 
-    /// Adds a resource to the changes that the node judges together. It judges new releases one by one.
+    /// Adds a resource to the change set that is checked against `--max-sites` as a whole. The node checks new releases
+    /// individually.
     pub(super) async fn plan(&self, planned: &mut Planned, wanted: &Value) -> Result<(), Failure> {
         let (resource, name) = identity(wanted)?;
         match self.known(resource).await?.get(&name) {
@@ -149,10 +151,10 @@ impl<'a> Sender<'a> {
                 .path(resource, name)
                 .with_parameter(self.job.max_sites)
                 .with_some("fieldManager", manager)
-                // Profiles come before their sites, and many files of Hiera are for sites that come later.
+                // Profiles are imported before their sites, and many Hiera files target sites that do not exist yet.
                 .with("ignoreWarning", "NothingMatched")
         };
-        // Hubs before 0.3.0 ignore that parameter, and send this text.
+        // Hubs before 0.3.0 ignore `ignoreWarning`, so filter the warning by its text as well.
         let is_told = |warning: &str| !warning.contains("its selector matches no site");
         let send = async |method, path: &Query, media_type, body: &Value| {
             let answer = session
@@ -164,7 +166,7 @@ impl<'a> Sender<'a> {
         let live = match self.known(resource).await?.get(name) {
             Some(live) => live,
             None => match send(Method::POST, &path(None), "application/json", wanted).await {
-                // Another client has just created it.
+                // Another client created the resource concurrently; patch it instead.
                 Err(failure) if failure.is_already_there() => {
                     Live::of(session.get(&resource.path(Some(&session.namespace), Some(name))).await?)
                 }
@@ -180,7 +182,7 @@ impl<'a> Sender<'a> {
     }
 
     pub(super) async fn known(&self, resource: Resource) -> Result<Arc<Known>, Failure> {
-        // The lock is held during the request, so that other resources of the kind wait for this list.
+        // Hold the lock across the request, so that concurrent writes of the same kind share one list.
         let mut known = self.known.lock().await;
         if !known.contains_key(resource.plural) {
             known.insert(resource.plural, Arc::new(Known::list(self.job.session, resource).await?));
@@ -188,19 +190,20 @@ impl<'a> Sender<'a> {
         Ok(Arc::clone(&known[resource.plural]))
     }
 
-    /// Returns the patch that gives a resource the imported values, unless it has them.
+    /// Returns the merge patch that sets the imported values, or `None` if the resource already has them.
     fn patch(&self, live: &Live, wanted: &Value) -> Option<Value> {
         let mut wanted = wanted.clone();
         wanted.as_object_mut()?.retain(|key, _| key != "apiVersion" && key != "kind");
         if let Some(spec) = wanted["spec"].as_object_mut().filter(|_| self.format == Format::HelmIndex) {
-            // `helm repo index` writes new times, and a release keeps its first. Only `channels.rs` moves a channel.
+            // `helm repo index` rewrites timestamps, but a release keeps its first one. Only `channels.rs` updates
+            // channels.
             spec.retain(|key, _| key != "created" && key != "channels");
         }
         let patch = match self.format {
             Format::Hiera => three_way::difference(&replaced(live, &wanted), &wanted)?,
             _ => three_way::patch(&live.resource, &wanted)?,
         };
-        // A node may store 1.0 as 1, and drops empty metadata.
+        // Compare semantically: a node may store 1.0 as 1, and drops empty metadata.
         let mut patched = live.resource.clone();
         merge_patch(&mut patched, &patch);
         let is_empty = |value: &Value| value.is_null() || *value == json!({});
@@ -214,7 +217,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Returns the parts of a resource that an import of Hiera replaces: those that it sets now, or set the last time.
+/// Returns the current values of the fields that a Hiera import replaces: those that it sets now or set last time.
 fn replaced(live: &Live, wanted: &Value) -> Value {
     let mut replaced = wanted.clone();
     for (above, field) in [("metadata", "labels"), ("spec", "values")]
@@ -237,7 +240,7 @@ fn replaced(live: &Live, wanted: &Value) -> Value {
     replaced
 }
 
-/// Adds a patch to the changes that the node judges together.
+/// Adds the effect of a merge patch to the change set that is checked against `--max-sites` as a whole.
 pub(super) fn plan_patch(planned: &mut Planned, resource: Resource, live: &Live, patch: &Value) {
     let mut would_be = live.resource.clone();
     merge_patch(&mut would_be, patch);
@@ -249,7 +252,7 @@ pub(super) fn plan_patch(planned: &mut Planned, resource: Resource, live: &Live,
     planned.change(resource, &live.resource, would_be);
 }
 
-/// Returns the words of the node, if it refused a request and may take others.
+/// Returns the node's message if it rejected only this request, or `None` for errors that would affect every request.
 pub(super) fn refusal(failure: &Failure) -> Option<&str> {
     match failure {
         Failure::Client(ClientError::Refused(refusal)) if refusal.code != 401 => Some(&refusal.message),

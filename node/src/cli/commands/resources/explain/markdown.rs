@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Schemas;
 
-/// Deepest level of the tables of fields.
+/// Maximum nesting depth of the fields listed in the tables.
 const DEPTH_MAX: usize = 12;
 
 const HEAD: &str = "\
@@ -20,7 +20,7 @@ on. Clients never write a `status`: the answering node computes it, or the site 
 of a list, `*` for any key.
 ";
 
-/// Returns the document.
+/// Renders the reference document from the OpenAPI schemas.
 pub(super) fn reference(schemas: &Value) -> String {
     let schemas = Schemas(schemas);
     let mut out = HEAD.to_owned();
@@ -99,7 +99,7 @@ fn row(out: &mut String, schemas: &Schemas<'_>, path: &str, field: &Value, requi
     }
 }
 
-/// Returns the object that has the fields, with its path. It looks through lists and maps.
+/// Descends through arrays and maps to the schema that declares properties, and returns it with its path.
 fn below<'a>(schemas: &Schemas<'a>, schema: &'a Value, path: &str) -> (&'a Value, String) {
     let schema = schemas.resolved(schema);
     if schema["items"].is_object() {
@@ -112,7 +112,7 @@ fn below<'a>(schemas: &Schemas<'a>, schema: &'a Value, path: &str) -> (&'a Value
     }
 }
 
-/// Returns the allowed values of a field, if its schema lists them.
+/// Returns a sentence listing a field's `enum` values, or an empty string if it has none.
 fn bounds(field: &Value) -> String {
     if let Some(words) = field["enum"].as_array() {
         let words: Vec<&str> = words.iter().filter_map(Value::as_str).collect();
@@ -121,7 +121,7 @@ fn bounds(field: &Value) -> String {
     String::new()
 }
 
-/// Escapes text for a cell of a table.
+/// Escapes text for a Markdown table cell.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|").replace('<', "&lt;").replace('\n', " ")
 }
