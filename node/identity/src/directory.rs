@@ -1,4 +1,4 @@
-//! The files of an identity: their names, how they are written, and the checks on their content.
+//! On-disk layout of a node identity: file names, atomic writes, and validation on load.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -22,16 +22,16 @@ const OPERATOR_KEY: &str = "operator.key";
 const OPERATOR_CHAIN: &str = "operator.pem";
 const ROOT: &str = "root.pem";
 const AUTHORITY_KEY: &str = "authority.key";
-/// Maximum size of a file of an identity, in bytes. A key has 119 bytes, a chain about 2,000.
+/// Maximum size of one identity file, in bytes. A key takes 119 bytes and a certificate chain about 2,000.
 const FILE_BYTES_MAX: u64 = 256 * 1_024;
 
-/// Error of making, reading or writing an identity. Earlier files are still there.
+/// Error from creating, loading or saving a node identity. Existing files are left intact.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The data directory holds no identity: no first start took place, or it was interrupted.
+    /// The data directory has no identity: the node was never initialised, or initialisation was interrupted.
     #[error("{} holds no identity: start a hub there, or an edge with --join", .0.display())]
     Missing(PathBuf),
-    /// The data directory holds an identity already, and an identity is never overwritten.
+    /// The data directory already has an identity, which is never overwritten.
     #[error("{} holds an identity already: use another data directory", .0.display())]
     Exists(PathBuf),
     /// A file cannot be read or written.
@@ -50,10 +50,10 @@ pub enum IdentityError {
         /// Description of the damage.
         reason: String,
     },
-    /// Other accounts can read the secret file.
+    /// A private key file is accessible to its group or to other users.
     #[error("{} can be read by others: run `chmod 600` on it, and then `driftless rekey --stolen` if other people used the machine", .0.display())]
     Shared(PathBuf),
-    /// A later version of the software wrote the file.
+    /// The file has a format version that this release does not support.
     #[error("{} has version {version}, this software reads {VERSION}", path.display())]
     Version {
         /// Path of the file.
@@ -64,17 +64,17 @@ pub enum IdentityError {
     /// A certificate could not be issued.
     #[error(transparent)]
     Issue(#[from] IssueError),
-    /// The certificates do not fit together.
+    /// The certificate chain is invalid.
     #[error(transparent)]
     Certificates(#[from] PeerIdentityError),
 }
 
-/// The directory `identity` of a data directory.
+/// The `identity` subdirectory of a data directory, which stores the node's keys and certificates.
 #[derive(Debug, Clone)]
 pub(crate) struct Directory(PathBuf);
 
 impl Directory {
-    /// Returns the directory, whether it exists or not.
+    /// Returns a handle to the identity directory without checking that it exists.
     pub(crate) fn open(data_dir: &Path) -> Self {
         Self(data_dir.join("identity"))
     }
@@ -86,13 +86,13 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Creates the directory for a first start. Fails if it holds an identity.
+    /// Creates the directory for a new identity. Fails if it already contains a complete one.
     pub(crate) fn create_for_new(data_dir: &Path) -> Result<Self, IdentityError> {
         let directory = Self::create(data_dir)?;
         if directory.is_complete()? { Err(IdentityError::Exists(directory.0)) } else { Ok(directory) }
     }
 
-    /// Returns whether a first start was completed here. Fails if the directory may not be read.
+    /// Returns whether `identity.json`, which is written last, exists. Fails if the directory is inaccessible.
     pub(crate) fn is_complete(&self) -> Result<bool, IdentityError> {
         self.has(IDENTITY)
     }
@@ -109,12 +109,12 @@ impl Directory {
         self.key_or_new(AUTHORITY_KEY)
     }
 
-    /// Writes the authority's key.
+    /// Writes the fleet authority's private key to `authority.key`.
     pub(crate) fn write_authority_key(&self, key: &SecretKey) -> Result<(), IdentityError> {
         self.write(AUTHORITY_KEY, key.to_pem().as_bytes())
     }
 
-    /// Removes the authority's key.
+    /// Deletes `authority.key`, the fleet authority's private key.
     pub(crate) fn remove_authority_key(&self) -> Result<(), IdentityError> {
         let path = self.0.join(AUTHORITY_KEY);
         files::remove(&path).map_err(|source| IdentityError::File { path, source })
@@ -134,12 +134,12 @@ impl Directory {
         self.write(API_CHAIN, pem.as_bytes())
     }
 
-    /// Writes every file. `identity.json` comes last and shows that the others are complete.
+    /// Writes all identity files. `identity.json` is written last, as the commit marker.
     pub(crate) fn save(&self, node: &NodeIdentity) -> Result<(), IdentityError> {
         self.contents(node)?.iter().try_for_each(|(name, content)| self.write(name, content))
     }
 
-    /// Returns every file with its name. `identity.json` comes last and shows that the others are complete.
+    /// Returns the name and content of each identity file, with the commit marker `identity.json` last.
     pub(crate) fn contents(
         &self,
         node: &NodeIdentity,
@@ -161,7 +161,7 @@ impl Directory {
         Ok(authority.chain(others).collect())
     }
 
-    /// Writes files that [`Directory::contents`] returned, in any order.
+    /// Restores an identity from the output of [`IdentityDirectory::contents`], given in any order, and loads it.
     pub(crate) fn restore(&self, files: &[(String, Vec<u8>)]) -> Result<NodeIdentity, IdentityError> {
         const NAMES: [&str; 8] =
             [AUTHORITY_KEY, NODE_KEY, OPERATOR_KEY, ROOT, OPERATOR_CHAIN, NODE_CHAIN, API_CHAIN, IDENTITY];
@@ -172,7 +172,7 @@ impl Directory {
         self.load()
     }
 
-    /// Reads every file and checks them against each other.
+    /// Loads the identity and verifies that its keys, certificates and role are consistent.
     pub(crate) fn load(&self) -> Result<NodeIdentity, IdentityError> {
         if !self.is_complete()? {
             return Err(IdentityError::Missing(self.0.clone()));
@@ -301,8 +301,8 @@ impl Directory {
     }
 }
 
-/// Checks that a certificate is the fleet's root. Its subject and key must be those that the fleet's id
-/// gives.
+/// Verifies that `root` is the fleet's root certificate: its subject and public key must match those derived from the
+/// fleet id.
 pub(crate) fn check_root(fleet: &FleetId, root: &CertificateDer<'_>) -> Result<(), String> {
     let mut store = rustls::RootCertStore::empty();
     store.add(root.clone()).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Private files, written so that a crash leaves the old content or the new one.
+//! Helpers for owner-only files and directories, with atomic, crash-safe writes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -8,28 +8,28 @@ use std::path::{Path, PathBuf};
 /// Permission bits of the files that this module writes: access for the owner alone.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
-/// Bits that let others pass through a directory.
+/// Execute bits that let the group and others traverse a directory without listing it.
 const PASS_BITS: u32 = 0o011;
-/// Bits that let a group or others read or write.
+/// Permission bits that grant any access to the group or others.
 const SHARED_BITS: u32 = 0o077;
 
-/// Creates a directory and its parents for the owner alone. Narrows the permissions of an existing directory.
+/// Creates a directory and its parents with mode 0700, or sets that mode if the directory exists.
 pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(DIRECTORY_MODE))
 }
 
-/// Keeps other accounts of the machine out of a data directory, and creates it if it does not exist.
+/// Creates `data_dir` and its private subdirectory `inner` if necessary, and restricts both to their owner.
 ///
-/// An edge may keep files for other programs in it. With `is_passed`, others may pass through, but list
-/// nothing.
+/// With `is_traversable`, other users may traverse `data_dir` but not list it, because an edge may render files for
+/// other programs there.
 pub fn keep_private(data_dir: &Path, inner: &Path, is_passed: bool) -> io::Result<()> {
     fs::create_dir_all(data_dir)?;
     create_private_directory(inner)?;
     let mode = if is_passed { DIRECTORY_MODE | PASS_BITS } else { DIRECTORY_MODE };
     let found = fs::metadata(data_dir)?.permissions().mode() & 0o777;
     match fs::set_permissions(data_dir, fs::Permissions::from_mode(mode)) {
-        // A volume may belong to another account. Private files are in `inner`.
+        // A mounted volume may belong to another user. Only warn, because the private files are in `inner`.
         Err(error) if found != mode => {
             tracing::warn!(path = %data_dir.display(), %error, "other accounts may read the data directory");
             Ok(())
@@ -38,13 +38,13 @@ pub fn keep_private(data_dir: &Path, inner: &Path, is_passed: bool) -> io::Resul
     }
 }
 
-/// Writes `content` to `path`, for the owner alone. The file is durable and complete when this returns. After
-/// an error or a crash, the file keeps its old content.
+/// Atomically replaces `path` with `content`, with mode 0600. The file is durable on return; after an error or a crash
+/// it has its old content.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
-    // A file left by a crash would keep its own permissions.
+    // A temporary file left by a crash would keep its existing permissions.
     remove_if_present(&temporary)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&temporary)?;
     file.write_all(content)?;
@@ -72,7 +72,7 @@ pub fn remove_if_present(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes the file names in the parent directory of `path` durable.
+/// Calls fsync on the parent directory of `path`, so that creations, renames and deletions in it are durable.
 pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,

@@ -1,7 +1,7 @@
-//! Ed25519 keys: generation, signatures, and their PKCS#8 form.
+//! Ed25519 keys: generation, signing, verification and PKCS#8 encoding.
 //!
-//! This module owns the secret half of every key of a node. A secret is written to its key file and nowhere
-//! else. The type has no serde and no `Display`, and its `Debug` shows the public half.
+//! A private key is only ever written to its key file. To prevent leaks, [`SecretKey`] implements neither serde nor
+//! `Display`, and its `Debug` output shows the public key.
 
 use std::fmt;
 
@@ -19,12 +19,12 @@ pub const SIGNATURE_BYTES: usize = 64;
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// The text is not an Ed25519 private key in PKCS#8 PEM. Nothing was changed.
+/// Error for input that is not an Ed25519 private key in PKCS#8 PEM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not an Ed25519 private key in PKCS#8 PEM")]
 pub struct ParseKeyError;
 
-/// The signature is not one of this key over this message. Nothing was changed.
+/// Error for a signature that does not verify against the given key and message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("signature does not verify")]
 pub struct BadSignature;
@@ -34,7 +34,7 @@ pub struct BadSignature;
 pub struct SecretKey(SigningKey);
 
 impl SecretKey {
-    /// Makes a key from the random source of the operating system.
+    /// Generates a key from the operating system's random number generator.
     pub fn generate() -> Result<Self, getrandom::Error> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)?;
@@ -51,12 +51,12 @@ impl SecretKey {
         &self.0
     }
 
-    /// Returns the public half, as the author of events.
+    /// Returns the public key, which identifies the author of events.
     pub fn public(&self) -> Author {
         Author(self.0.verifying_key().to_bytes())
     }
 
-    /// Returns the public half as a fleet id, for an authority's key.
+    /// Returns the public key as a fleet id. Meaningful only for the fleet authority's key.
     pub fn fleet(&self) -> FleetId {
         FleetId(self.public().0)
     }
@@ -103,7 +103,7 @@ pub fn is_public_key(key: &[u8; 32]) -> bool {
     VerifyingKey::from_bytes(key).is_ok_and(|key| !key.is_weak())
 }
 
-/// The public half of a key, in the form that rcgen needs.
+/// Adapter that passes an Ed25519 public key to rcgen.
 #[derive(Clone, Copy)]
 pub(crate) struct CertifiedPublicKey(pub(crate) [u8; 32]);
 
@@ -117,7 +117,7 @@ impl rcgen::PublicKeyData for CertifiedPublicKey {
     }
 }
 
-/// A key that signs certificates, in the form that rcgen needs.
+/// Adapter that lets rcgen sign certificates with a [`SecretKey`].
 pub(crate) struct CertificateSigner<'a> {
     key: &'a SecretKey,
     public: [u8; 32],
@@ -145,7 +145,7 @@ impl rcgen::SigningKey for CertificateSigner<'_> {
     }
 }
 
-/// Serde for identifiers as hex text, in JSON that people read.
+/// Serde adapter that encodes identifiers as hex strings, for human-readable JSON.
 pub(crate) mod hex_text {
     use std::fmt::Display;
     use std::str::FromStr;

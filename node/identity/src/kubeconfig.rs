@@ -1,6 +1,7 @@
-//! Kubeconfigs: writes the local operator's file in a data directory, and reads any other.
+//! Writes the local operator's kubeconfig in a data directory, and reads arbitrary kubeconfigs.
 //!
-//! The module writes JSON, which is YAML that kubectl reads. It reads YAML, which `kubectl config` writes.
+//! Output is JSON, which kubectl accepts as YAML. Input may be any YAML, because `kubectl config` rewrites files as
+//! YAML.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -13,14 +14,14 @@ use serde_json::{Value, json};
 use super::certificate::pem;
 use super::{ApiCertificate, Credential, NodeIdentity, Role, files};
 
-/// File name of a data directory's own kubeconfig.
+/// File name of the local operator's kubeconfig in a data directory.
 pub const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 /// Maximum size of a kubeconfig, in bytes.
 const KUBECONFIG_BYTES_MAX: u64 = 4 * 1_024 * 1_024;
 /// Namespace of a context that names none.
 const DEFAULT_NAMESPACE: &str = "default";
 
-/// Access to an API, from one context of a kubeconfig.
+/// Server URL and credentials for an API client, taken from one kubeconfig context.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientConfig {
     /// The API's URL.
@@ -37,7 +38,7 @@ pub struct ClientConfig {
     pub namespace: String,
 }
 
-/// Error of writing or reading a kubeconfig. The earlier file is still there.
+/// Error from writing or reading a kubeconfig. An existing file is left intact.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
     /// The file, or one that it refers to, cannot be read or written.
@@ -106,7 +107,7 @@ pub fn write_admin_kubeconfig(
 ) -> Result<PathBuf, KubeconfigError> {
     let path = dir.join(ADMIN_KUBECONFIG);
     let mut config = kubeconfig(&admin_context(node), node, &node.operator, server_url);
-    // A node reports an unreadable certificate when it loads that for its API.
+    // Ignore an unreadable certificate here: the node reports it when it starts its API server.
     if let Ok(Some(certificate)) = ApiCertificate::load(dir, node) {
         config["clusters"][0]["cluster"]["tls-server-name"] = json!(certificate.name());
     }
@@ -117,7 +118,7 @@ pub fn write_admin_kubeconfig(
     }
 }
 
-/// Makes a kubeconfig with one context called `name`, for the holder of a credential that `node` issued.
+/// Builds a kubeconfig with a single context called `name`, using a credential that `node` issued.
 pub fn kubeconfig(name: &str, node: &NodeIdentity, holder: &Credential, server_url: &str) -> Value {
     let namespace = match &node.role {
         Role::Hub { .. } => DEFAULT_NAMESPACE,
@@ -211,7 +212,7 @@ impl<'a> Entry<'a> {
             Value::Null => Ok(None),
             Value::String(text) if text.is_empty() => Ok(None),
             Value::String(text) => Ok(Some(text)),
-            _ => Err(self.error(key, "is not text")),
+            _ => Err(self.error(key, "is not a string")),
         }
     }
 

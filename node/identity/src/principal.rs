@@ -1,6 +1,6 @@
-//! Principals: nodes and people as SPIFFE ids, which certificates carry.
+//! Principals: the nodes and users of a fleet, identified by the SPIFFE ids in their certificates.
 //!
-//! The trust domain is the fleet's full id, so SPIFFE ids of two fleets always differ. Specification:
+//! The trust domain is the full fleet id, so the SPIFFE ids of two fleets never collide. Specification:
 //! <https://github.com/spiffe/spiffe/blob/main/standards/SPIFFE-ID.md>.
 
 use std::fmt;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum length of a SPIFFE id, in bytes, as the specification sets it.
 const SPIFFE_ID_BYTES_MAX: usize = 2_048;
 
-/// A node or a person of a fleet, by name.
+/// The identity of a node or user within a fleet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Principal {
@@ -31,7 +31,7 @@ pub enum Principal {
         /// Name of the node within the site.
         node: String,
     },
-    /// A person or program that a hub vouches for.
+    /// A user or service account whose credential a hub issued.
     User {
         /// Name of the user.
         name: String,
@@ -48,7 +48,8 @@ pub enum Principal {
 }
 
 impl Principal {
-    /// Returns whether this is a daemon, which may speak `driftless/1`. People and programs use the API.
+    /// Returns whether this is a hub or edge node, which may use the replication protocol `driftless/1`. Users and
+    /// service accounts may only use the API.
     pub fn is_node(&self) -> bool {
         matches!(self, Self::Hub { .. } | Self::Node { .. })
     }
@@ -67,14 +68,14 @@ impl Principal {
         let rest = text.strip_prefix("spiffe://").ok_or_else(error)?;
         let (domain, path) = rest.split_once('/').ok_or_else(error)?;
         if domain.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            // The id of a fleet has exactly one spelling.
+            // Accept only the canonical, lower-case form of a fleet id.
             return Err(error());
         }
         Ok((domain.parse().map_err(|_| error())?, path.parse().map_err(|_| error())?))
     }
 }
 
-/// The text is not a SPIFFE id of a fleet. Nothing was changed.
+/// Error for a string that is not a valid Driftless SPIFFE id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a SPIFFE id of a fleet")]
 pub struct ParsePrincipalError(String);
@@ -120,7 +121,7 @@ impl FromStr for Principal {
     }
 }
 
-/// Place of an edge: its site, and its name there.
+/// The fully qualified name of an edge node: namespace, site and node name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
     /// Namespace of the site.
@@ -132,7 +133,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// Returns the `by` of events that the node writes on its own behalf.
+    /// Returns the attribution (the `by` field) for events that the node writes on its own behalf.
     pub fn by(&self) -> String {
         let Self { namespace, site, node } = self.clone();
         Principal::Node { namespace, site, node }.to_string()

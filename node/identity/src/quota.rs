@@ -1,15 +1,14 @@
-//! Quotas that limit each holder's share of a common resource.
+//! Per-key concurrency limits on a shared resource, such as connections or in-flight requests.
 //!
-//! With only a limit on all connections or requests, one peer could take every one of them. A share limits
-//! the number that one holder may have at a time. Holders without any are forgotten, so the limit on all
-//! together also bounds the memory.
+//! With only a global limit, one peer could exhaust the resource. A per-key limit caps what each peer may use at a
+//! time. Keys with no permits are removed, so the global limit also bounds memory use.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Number of units that each holder has taken.
+/// A non-blocking counting semaphore per key, which limits each peer's concurrent use of a resource.
 #[derive(Debug)]
 pub struct Shares<K: Ord> {
     each_max: usize,
@@ -25,11 +24,11 @@ impl<K: Ord> Clone for Shares<K> {
 #[derive(Debug, Default)]
 struct Held {
     count: usize,
-    /// Whether the log already says that this holder has reached its quota.
+    /// Whether a warning that this key has reached its limit has already been logged.
     is_told: bool,
 }
 
-/// One unit that a holder has taken. Dropping it gives the unit back.
+/// A permit for one unit of a per-key quota, released on drop.
 #[derive(Debug)]
 pub struct Share<K: Ord> {
     key: K,
@@ -37,15 +36,15 @@ pub struct Share<K: Ord> {
 }
 
 impl<K: Ord + Clone + Debug> Shares<K> {
-    /// Sets the quota: each holder gets at most `each_max` at a time.
+    /// Creates a quota that allows each key at most `per_key_max` permits at a time.
     pub fn new(each_max: usize) -> Self {
         Self { each_max, held: Arc::default() }
     }
 
-    /// Takes one unit for `key`, or returns `None` if `key` has reached its quota.
+    /// Acquires a permit for `key`, or returns `None` if `key` is at its limit.
     ///
-    /// The first refusal is logged, and the next one only after `key` has given everything back. `what` names
-    /// the resource.
+    /// Only the first rejection is logged, until `key` has released all its permits. `what` names the resource in that
+    /// warning.
     pub fn take(&self, key: K, what: &str) -> Option<Share<K>> {
         let mut all = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let held = all.entry(key.clone()).or_default();
@@ -71,8 +70,8 @@ impl<K: Ord> Drop for Share<K> {
     }
 }
 
-/// Returns the network of a peer, to which quotas apply. It is the whole IPv4 address, or the first 64 bits
-/// of an IPv6 address. One host can use every IPv6 address of its network.
+/// Returns the key under which per-peer quotas count an address: the whole address for IPv4, and the /64 prefix for
+/// IPv6, because a single host can use any address in its /64.
 pub fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => {

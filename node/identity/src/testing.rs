@@ -1,4 +1,4 @@
-//! A fleet in a temporary directory, for the tests of this module.
+//! Test fixture: a fleet's identities in a temporary directory.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::*;
 
-/// A fleet with one hub, and room for more nodes.
+/// A test fleet with one hub, in which further nodes can be enrolled.
 pub(crate) struct Fleet {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) hub: NodeIdentity,
@@ -38,7 +38,7 @@ impl Fleet {
         Token::mint(&self.hub, spec, now, [self.tokens; 16]).unwrap()
     }
 
-    /// Enrols an edge through the whole exchange.
+    /// Enrols an edge by running the full join protocol in memory.
     pub(crate) fn enrol_edge(&mut self, site: &str, node: &str, now: u64) -> NodeIdentity {
         let (token, record) = self.token(for_site(site), 1, now);
         self.enrol(&token, record, node, now)
@@ -61,7 +61,7 @@ impl Fleet {
     }
 }
 
-/// Keying material that both ends of the connection export.
+/// A fixed stand-in for the keying material exported from a TLS connection.
 pub(crate) const EXPORTER: JoinExporter = [42; 32];
 
 pub(crate) fn for_site(site: &str) -> TokenPurpose {

@@ -8,7 +8,7 @@ mod quic;
 use super::testing::Fleet;
 use super::*;
 
-/// The TLS configurations read the wall clock, so these fleets live now.
+/// Returns the wall-clock time. The TLS configurations check certificates against it, so test fleets must use it too.
 fn now() -> u64 {
     rustls_pki_types::UnixTime::now().as_secs()
 }

@@ -1,13 +1,13 @@
-//! TLS configurations: QUIC between nodes, HTTPS for people and programs.
+//! TLS configurations for QUIC between nodes and for the HTTPS API.
 //!
-//! All connections use TLS 1.3 without resumption, so each one proves its identity. Nodes verify each other
-//! by the fleet's key and the SPIFFE id, never by a DNS name. DNS names serve only the HTTPS API, whose
-//! clients are ordinary ones.
+//! All connections use TLS 1.3 without session resumption, so every connection is fully authenticated. Nodes verify
+//! each other by the fleet's root key and the SPIFFE id, never by DNS name. DNS names matter only for the HTTPS API,
+//! which serves standard clients.
 //!
-//! One QUIC endpoint serves two protocols. On [`ALPN_SYNC`] both sides are members of the fleet. On
-//! [`ALPN_JOIN`] the client has no certificate yet. TLS cannot require a certificate for only one of them, so
-//! the server makes it optional. **Code that accepts connections must refuse `driftless/1` unless
-//! [`PeerIdentity::from_connection_certs`] succeeds.**
+//! One QUIC endpoint serves two protocols. On [`ALPN_SYNC`] both sides are members of the fleet. On [`ALPN_JOIN`] the
+//! client has no certificate yet. TLS cannot require a client certificate for only one protocol, so the server makes it
+//! optional. **Code that accepts connections must reject `driftless/1` unless [`PeerIdentity::from_connection_certs`]
+//! succeeds.**
 
 pub(crate) mod clock;
 
@@ -36,21 +36,21 @@ use super::certificate::pem::{self, ParsePemError};
 use super::certificate::root_store;
 use super::{ApiCertificate, NodeIdentity, Principal};
 
-/// The protocol of synchronisation; both sides present a certificate.
+/// ALPN id of the replication protocol, in which both sides present a certificate.
 pub const ALPN_SYNC: &[u8] = b"driftless/1";
-/// The protocol of enrolment; the client has no certificate.
+/// ALPN id of the enrolment protocol, in which the client presents no certificate.
 pub const ALPN_JOIN: &[u8] = b"driftless-join/1";
-/// The protocol of the API.
+/// ALPN id of the HTTPS API.
 pub const ALPN_HTTP: &[u8] = b"http/1.1";
-/// Its older version, which some clients offer alone.
+/// ALPN id of HTTP/1.0, the only one that some API clients offer.
 const ALPN_HTTP_1_0: &[u8] = b"http/1.0";
-/// Server name for dialling QUIC. Clients do not send it, and it decides nothing.
+/// Placeholder server name for QUIC connections. It is neither sent (SNI is disabled) nor verified.
 pub const QUIC_SERVER_NAME: &str = "node.driftless.invalid";
 
-/// Error of making a TLS configuration. Nothing was changed.
+/// Error from building a TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The key and the certificates do not fit together.
+    /// rustls rejected the private key or the certificates.
     #[error("key or certificate unusable for TLS")]
     Rustls(#[from] rustls::Error),
     /// The trust anchor is unusable.
@@ -62,18 +62,18 @@ pub enum TlsError {
     /// The private key in PEM, from a kubeconfig, is damaged.
     #[error("not a private key in PEM: {0}")]
     KeyPem(String),
-    /// The certificate for clients without Ed25519 could not be made.
-    #[error("certificate for browsers could not be made")]
+    /// The self-signed certificate for clients without Ed25519 could not be generated.
+    #[error("cannot generate the certificate for browsers")]
     Browser(#[from] rcgen::Error),
 }
 
-/// Configures a node's QUIC endpoint. It accepts client certificates of this fleet, or none (see the module's
-/// documentation).
+/// Builds the TLS configuration of a node's QUIC server. A client certificate is optional, but must belong to this
+/// fleet if presented (see the module documentation).
 pub fn quic_server_config(node: &NodeIdentity) -> Result<ServerConfig, TlsError> {
     quic_server_config_with(node, &TlsClock::default())
 }
 
-/// Does the same with a node's own clock.
+/// Like [`quic_server_config`], but checks certificate validity against `clock`.
 pub fn quic_server_config_with(node: &NodeIdentity, clock: &TlsClock) -> Result<ServerConfig, TlsError> {
     let mut config = ServerConfig::builder_with_details(provider(), clock.not_before(node.not_before))
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -83,12 +83,12 @@ pub fn quic_server_config_with(node: &NodeIdentity, clock: &TlsClock) -> Result<
     Ok(without_resumption(config))
 }
 
-/// Configures a client that dials a hub or another node as a member of the fleet.
+/// Builds the TLS configuration with which an enrolled node connects to a hub or another node.
 pub fn quic_client_config(node: &NodeIdentity, alpn: &[u8]) -> Result<ClientConfig, TlsError> {
     quic_client_config_with(node, alpn, &TlsClock::default())
 }
 
-/// Does the same with a node's own clock.
+/// Like [`quic_client_config`], but checks certificate validity against `clock`.
 pub fn quic_client_config_with(
     node: &NodeIdentity,
     alpn: &[u8],
@@ -106,9 +106,9 @@ pub fn quic_client_config_with(
     Ok(config)
 }
 
-/// Configures a client that dials a hub with only a token. The server must be a hub of the pinned fleet.
+/// Builds the TLS configuration for enrolment: no client certificate, and the server must be a hub of `fleet`.
 ///
-/// The client's clock decides nothing, as the client may learn the time from this hub.
+/// The local clock is not used to check validity, because the client may only learn the time from this hub.
 pub fn join_client_config(fleet: &FleetId) -> Result<ClientConfig, TlsError> {
     let verifier = Arc::new(NodeVerifier::new(*fleet, Expected::Hub));
     let mut config = ClientConfig::builder_with_provider(provider())
@@ -122,15 +122,17 @@ pub fn join_client_config(fleet: &FleetId) -> Result<ClientConfig, TlsError> {
     Ok(config)
 }
 
-/// Configures the HTTPS API. Clients present a certificate of this fleet, or none and then a bearer token.
+/// Builds the TLS configuration of the HTTPS API server. Clients authenticate with a certificate of this fleet, or
+/// present none and send a bearer token.
 ///
-/// Browsers do not support Ed25519. They get a self-signed certificate, whose key lives as long as the
-/// configuration. The browser warns the user, as it does for any private authority.
+/// Browsers do not support Ed25519, so they get a self-signed certificate with an ephemeral key. They show the same
+/// warning as for any private CA.
 pub fn https_server_config(node: &NodeIdentity) -> Result<ServerConfig, TlsError> {
     https_server_config_with(node, None, &TlsClock::default())
 }
 
-/// Does the same with a node's own clock. Clients that ask for a name of `api` get that certificate.
+/// Like [`https_server_config`], but checks certificate validity against `clock`, and serves `api` to clients whose SNI
+/// matches one of its names.
 pub fn https_server_config_with(
     node: &NodeIdentity,
     api: Option<&ApiCertificate>,
@@ -144,7 +146,8 @@ pub fn https_server_config_with(
     Ok(without_resumption(config))
 }
 
-/// Configures a client of the API. It trusts the given roots, and presents a certificate if it has one.
+/// Builds the TLS configuration of an API client that trusts the roots in `ca_pem` and optionally presents a client
+/// certificate.
 pub fn https_client_config(ca_pem: &str, client: Option<ClientPem<'_>>) -> Result<ClientConfig, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in pem::decode_certificates(ca_pem)? {
@@ -202,10 +205,10 @@ pub(crate) fn unix_time(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds))
 }
 
-/// Identity that a client expects at the other end.
+/// The kind of server that a QUIC client accepts.
 #[derive(Debug)]
 enum Expected {
-    /// A hub, whatever the time.
+    /// A hub, regardless of whether its certificate is currently valid.
     Hub,
     Node(TlsClock),
 }
@@ -242,7 +245,8 @@ impl ServerCertVerifier for NodeVerifier {
         };
         match &self.expected {
             Expected::Hub => check(peer::issued_at(end_entity).map_or(now, unix_time))?,
-            // A hub renews its own certificate. If that seems expired, a clock is wrong.
+            // Only edges may be validated as of the last hub contact. A hub renews its own certificate, so if that
+            // appears expired, a clock is wrong.
             Expected::Node(clock) if peer::is_edge(end_entity) => clock.now_or_then(now, check)?,
             Expected::Node(_) => check(now)?,
         }
@@ -283,7 +287,7 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// The node's certificate for clients that know Ed25519, and one for browsers.
+/// Server certificates of the HTTPS API, selected per handshake by signature support and SNI.
 #[derive(Debug)]
 struct ApiCertificates {
     node: Arc<CertifiedKey>,
@@ -315,7 +319,7 @@ impl ResolvesServerCert for ApiCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(match &self.named {
             _ if !hello.signature_schemes().contains(&SignatureScheme::ED25519) => &self.browser,
-            // A client that dials an IP address names no server.
+            // A client that connects to an IP address sends no SNI.
             Some((api, named)) if api.names(hello.server_name().unwrap_or("127.0.0.1")) => named,
             _ => &self.node,
         }))

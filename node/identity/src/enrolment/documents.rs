@@ -1,4 +1,4 @@
-//! The resources that enrolment writes, in the format of the API.
+//! Builders for the API resources that enrolment creates.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 const API_VERSION: &str = "driftless.dev/v1";
 
-/// Makes a `Member`, which lets a node's key write its site's own documents. The enrolling hub writes it.
+/// Builds the `Member` resource that authorises a node's key to write its site's documents. The enrolling hub writes
+/// it.
 pub fn member_resource(namespace: &str, site: &str, node: &str, key: &Author) -> Value {
     json!({
         "apiVersion": API_VERSION,
@@ -18,7 +19,7 @@ pub fn member_resource(namespace: &str, site: &str, node: &str, key: &Author) ->
     })
 }
 
-/// Makes the `Site` that a join creates. The enrolling hub writes it.
+/// Builds the `Site` resource that the enrolling hub creates when the first node of a new site joins.
 pub fn site_resource(namespace: &str, site: &str, region: &str, labels: &BTreeMap<String, String>) -> Value {
     json!({
         "apiVersion": API_VERSION,
@@ -28,7 +29,8 @@ pub fn site_resource(namespace: &str, site: &str, region: &str, labels: &BTreeMa
     })
 }
 
-/// Makes a `Hub`, which lets a key write for operators and issue certificates. The authority writes it.
+/// Builds the `Hub` resource that authorises a key to write on behalf of operators and to issue certificates. The fleet
+/// authority writes it.
 pub fn hub_resource(name: &str, region: &str, key: &Author) -> Value {
     json!({
         "apiVersion": API_VERSION,
@@ -38,7 +40,7 @@ pub fn hub_resource(name: &str, region: &str, key: &Author) -> Value {
     })
 }
 
-/// Makes the status of a hub: the addresses that it is dialled at (`host:port`), its API's URL, its version.
+/// Builds a `HubStatus` resource from the hub's peer addresses (`host:port`), API URL and software version.
 pub fn hub_status_resource(name: &str, addresses: &[String], api: &str, version: &str) -> Value {
     json!({
         "apiVersion": API_VERSION,

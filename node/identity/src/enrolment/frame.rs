@@ -1,4 +1,4 @@
-//! Encoding of the two frames of enrolment.
+//! Wire format of enrolment requests and replies: a 4-byte big-endian length followed by JSON.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -8,38 +8,39 @@ use super::hub_side::{JoinGrant, JoinRefused, JoinRequest};
 use super::rekey::RetireRequest;
 use super::renewal::{RenewalGrant, RenewalRequest};
 
-/// Maximum length of a frame without its length field, in bytes. Three chains, a root and addresses take 8 KiB.
+/// Maximum length of an enrolment frame in bytes, excluding the length prefix. A reply with three certificate chains,
+/// the root and hub addresses takes 8 KiB.
 pub const JOIN_FRAME_BYTES_MAX: usize = 64 * 1_024;
 /// Size of a frame's length field, in bytes.
 const LENGTH_BYTES: usize = 4;
 
-/// Requests of a node to a hub.
+/// A request that a node sends to a hub over the enrolment protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum JoinAsk {
-    /// The node wants to join the fleet.
+    /// Enrol the node in the fleet.
     Join(JoinRequest),
-    /// The node wants new certificates.
+    /// Renew the node's certificates.
     Renew(RenewalRequest),
-    /// The node wants its former key revoked.
+    /// Revoke the node's previous key after a key rotation.
     Retire(RetireRequest),
 }
 
-/// The hub's answer.
+/// A hub's reply to an enrolment request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum JoinReply {
-    /// The node may join.
+    /// The node has been enrolled.
     Granted(Box<JoinGrant>),
-    /// The node gets new certificates.
+    /// The node's certificates have been renewed.
     Renewed(Box<RenewalGrant>),
-    /// The former key is revoked.
+    /// The node's previous key has been revoked.
     Retired,
     /// The hub refused the request, for this reason.
     Refused(JoinRefused),
 }
 
-/// Further fields of a grant or a renewal. Older hubs send none, and older nodes pass over them.
+/// Optional fields of a join or renewal reply. Older hubs omit them and older nodes ignore them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
@@ -47,13 +48,13 @@ pub struct GrantExtras {
     /// An edge's API-only certificate and its issuer's, in PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_pem: Option<String>,
-    /// What the person who set the node up should know.
+    /// A warning to show to the operator who is enrolling the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
 impl GrantExtras {
-    /// Encodes a reply as a frame, with these fields beside its own.
+    /// Encodes `reply` as a frame, with these optional fields merged into its grant.
     pub fn to_frame(&self, reply: &JoinReply) -> Vec<u8> {
         let mut reply = json!(reply);
         let grant = reply.as_object_mut().and_then(|reply| reply.values_mut().next()?.as_object_mut());
@@ -63,7 +64,7 @@ impl GrantExtras {
         to_frame(&reply)
     }
 
-    /// Decodes these fields from the whole frame of a reply.
+    /// Extracts the optional fields from a complete reply frame.
     pub fn from_frame(frame: &[u8]) -> Result<Self, JoinFrameError> {
         let reply: Value = from_frame(frame)?;
         let Some(grant) = reply.get("granted").or(reply.get("renewed")) else { return Ok(Self::default()) };
@@ -71,13 +72,13 @@ impl GrantExtras {
     }
 }
 
-/// Error of reading a frame of enrolment. The stream is of no further use; nothing was changed.
+/// Error from decoding an enrolment frame. The stream is unusable afterwards, and no state has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinFrameError {
-    /// The stream ended early, or went on after the frame.
-    #[error("frame of {found} bytes, its length says {expected}")]
+    /// The frame is truncated or has trailing bytes.
+    #[error("frame has {found} bytes, expected {expected}")]
     Length {
-        /// Length that the frame states.
+        /// Length declared in the frame's prefix, in bytes.
         expected: usize,
         /// Length that was received.
         found: usize,
@@ -85,7 +86,7 @@ pub enum JoinFrameError {
     /// The frame is longer than allowed.
     #[error("frame of {0} bytes, at most {JOIN_FRAME_BYTES_MAX} are allowed")]
     TooLong(usize),
-    /// The frame does not hold the expected message.
+    /// The payload is not valid JSON for the expected message type.
     #[error("not understood, perhaps of another release: {0}")]
     Content(String),
 }
@@ -116,7 +117,7 @@ impl JoinReply {
 }
 
 fn to_frame<T: Serialize>(message: &T) -> Vec<u8> {
-    let body = serde_json::to_vec(message).expect("text and numbers always have a JSON form");
+    let body = serde_json::to_vec(message).expect("strings and numbers always serialise to JSON");
     assert!(body.len() <= JOIN_FRAME_BYTES_MAX, "every part of a message of ours is bounded");
     let length = u32::try_from(body.len()).expect("JOIN_FRAME_BYTES_MAX fits into 32 bits");
     [&length.to_be_bytes()[..], &body].concat()

@@ -1,16 +1,15 @@
-//! The hub's side of enrolment: it checks a joining node's request, answers it, and writes the node's
-//! documents.
+//! Hub side of enrolment: validates a join request, issues certificates and returns the resources to write.
 //!
-//! Each request uses one QUIC stream on `driftless-join/1`, with one frame each way. A frame is its length (4
-//! bytes, big-endian) and JSON, which two releases of the software can both read. The hub takes these steps;
-//! [`verify_join`] and [`VerifiedJoin::grant`] do no input or output:
+//! Each request uses one QUIC stream with ALPN `driftless-join/1` and one frame in each direction. A frame is a 4-byte
+//! big-endian length followed by JSON, so that different releases interoperate. The hub proceeds as follows;
+//! [`verify_join`] and [`VerifiedJoin::grant`] do no I/O:
 //!
-//! 1. The hub reads the [`JoinAsk`]. For a request to join, it looks up the token's record.
-//! 2. [`verify_join`] checks the token, and that the node holds its key.
-//! 3. The hub looks up the [`JoinFacts`] of the requested target.
-//! 4. [`VerifiedJoin::grant`] spends a use, issues certificates, and returns the resources to write.
-//! 5. The hub makes the record and then the resources durable, and answers. After a crash in between, the
-//!    node asks again with its key and loses nothing.
+//! 1. It reads the [`EnrolmentRequest`] and, for a join, looks up the token's record.
+//! 2. [`verify_join`] validates the token and the node's proof of possession of its key.
+//! 3. It looks up the [`JoinFacts`] for the requested target.
+//! 4. [`VerifiedJoin::grant`] consumes one use of the token, issues certificates and returns the resources to write.
+//! 5. It persists the token record, then the resources, and replies. If it crashes in between, the node retries with
+//!    the same key, which does not consume another use.
 
 use driftless_core::ids::Author;
 use driftless_core::name::is_label;
@@ -23,19 +22,19 @@ use crate::key::{self, SIGNATURE_BYTES, SecretKey, hex_text};
 use crate::token::join::{SitePattern, Token, TokenPurpose, TokenRecord, TokenSpec};
 use crate::{NodeIdentity, hub_resource, member_resource, site_resource};
 
-/// Label with which both ends export [`JoinExporter`] from the connection, with an empty context.
+/// TLS exporter label from which both peers derive the [`JoinExporter`], using an empty context.
 pub const JOIN_EXPORTER_LABEL: &[u8] = b"EXPORTER-driftless-join-v1";
 const PROOF_DOMAIN: &[u8] = b"driftless join proof v1\0";
 
-/// Keying material of the TLS connection (RFC 5705). It ties a request to one connection, so that no relay
-/// can pass the request on.
+/// Keying material exported from the TLS connection (RFC 5705). It is the channel binding of a request, so that a man
+/// in the middle cannot relay the request over another connection.
 pub type JoinExporter = [u8; 32];
 
 /// A node's request to join the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinRequest {
-    /// Text of the token.
+    /// The encoded join token.
     pub token: String,
     /// The key that the node will sign events with.
     #[serde(with = "hex_text")]
@@ -47,7 +46,7 @@ pub struct JoinRequest {
     /// The key of the local operator.
     #[serde(with = "hex_text")]
     pub operator_key: Author,
-    /// The node's former key under this name, if the node only wants a new key.
+    /// The node's previous key under this name. Present only when the join is a key rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     succeeds: Option<Succession>,
     /// Signature of the node's key over the request and the connection.
@@ -55,7 +54,7 @@ pub struct JoinRequest {
     proof: Proof,
 }
 
-/// A former key, and its signature over the rest of the request.
+/// Authorisation of a key rotation: the previous key and its signature over the join request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Succession {
     #[serde(with = "hex_text")]
@@ -64,7 +63,7 @@ struct Succession {
     proof: Proof,
 }
 
-/// Membership that a join gives a node.
+/// The identity under which a joining node is enrolled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum JoinTarget {
@@ -84,24 +83,24 @@ pub enum JoinTarget {
     },
 }
 
-/// Facts about a target from the hub's replica.
+/// What the hub's replica records about a join's target and keys, used to detect conflicts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JoinFacts {
     /// Whether the target's site exists.
     pub site_exists: bool,
-    /// Key of the `Member` or `Hub` that has the target's name.
+    /// Key of the existing `Member` or `Hub` with the target's name, if any.
     pub name_held_by: Option<Author>,
-    /// Earlier enrolment of the requesting key. The authority of a key never changes.
+    /// Identity under which the requesting key is already enrolled, if any. A key's permissions never change.
     pub key_enrolled_as: Option<JoinTarget>,
-    /// Enrolment of the former key that the requesting key succeeds, unless the former key was revoked.
+    /// In a key rotation, the identity under which the previous key is enrolled; `None` if it was revoked.
     pub former_enrolled_as: Option<JoinTarget>,
-    /// Issuer certificate that the authority made elsewhere for the requesting key, if any.
+    /// Issuer certificate for the requesting key that the fleet authority signed offline, if any.
     pub issuer: Option<CertificateDer<'static>>,
     /// Addresses of hubs (`host:port`) for the node to remember; this hub comes first.
     pub hub_addresses: Vec<String>,
 }
 
-/// The hub's grant: certificates, and the node's place in the fleet.
+/// A hub's reply to a successful join: the node's certificates and its identity in the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinGrant {
@@ -113,34 +112,34 @@ pub struct JoinGrant {
     pub root_pem: String,
     /// Certificate chain in PEM. An edge gets its certificate and the issuer's, a hub its issuer certificate.
     pub chain_pem: String,
-    /// The local operator's certificate and the issuer's, in PEM, for an edge. A hub makes its own.
+    /// For an edge, the local operator's certificate chain in PEM. A hub issues its own.
     pub operator_pem: Option<String>,
     /// Addresses of hubs, `host:port`.
     pub hub_addresses: Vec<String>,
 }
 
-/// Resources that put a join into effect. Writing a resource that already has this content changes nothing.
+/// The resources to write so that a join takes effect. Writing them is idempotent.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Enrolment {
-    /// Resources that the hub writes, the `Member` first. After a crash in between, the node asks again. The
-    /// hub then recognises it by its `Member` and creates the site.
+    /// Resources for a new edge node. The hub writes the `Member` first: if it crashes before writing the `Site`, it
+    /// recognises the retrying node by its `Member` and creates the site then.
     Edge {
         /// The `Member` of the node.
         member: Value,
         /// The `Site`, if it is new.
         site: Option<Value>,
     },
-    /// Resource that the fleet's authority writes.
+    /// The resource for a new hub, which must be signed by the fleet authority.
     Hub {
         /// The `Hub` of the node.
         hub: Value,
     },
 }
 
-/// Reason why a node may not join. Nothing was changed, and no use of the token was spent.
+/// Reason why a hub rejected an enrolment request. No state has changed and no token use was consumed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum JoinRefused {
     #[error("the hub cannot read this request: {detail}")]
     Malformed { detail: String },
@@ -164,9 +163,9 @@ pub enum JoinRefused {
     Exhausted { uses: u32 },
     #[error("{name:?} is not a name for a {what}: lower-case letters, digits and '-', at most 63 characters")]
     Name { what: String, name: String },
-    #[error("the token creates sites named {pattern}: say which with --site")]
+    #[error("the token creates sites named {pattern}: specify the name with --site")]
     SiteMissing { pattern: String },
-    #[error("the token is good for site {allowed}, not for {site}")]
+    #[error("the token is valid for site {allowed}, not for {site}")]
     SiteNotAllowed { site: String, allowed: String },
     #[error(
         "site {site} exists already, and this token only creates new ones: use a token that names the site"
@@ -188,7 +187,7 @@ pub enum JoinRefused {
     Issue { detail: String },
 }
 
-/// A genuine request with a valid token.
+/// A join request whose signatures and token have been verified.
 #[derive(Debug, Clone)]
 pub struct VerifiedJoin {
     target: JoinTarget,
@@ -199,9 +198,10 @@ pub struct VerifiedJoin {
 }
 
 impl JoinRequest {
-    /// Makes and signs a request for the connection that `exporter` belongs to.
+    /// Creates and signs a join request, bound to the connection from which `exporter` was derived.
     ///
-    /// The keys are the node's, its local operator's, and the node's former key.
+    /// The key tuple is the node's key, the local operator's public key and, in a key rotation, the node's previous
+    /// key.
     pub fn new(
         token: &Token,
         (key, operator_key, former): (&SecretKey, Author, Option<&SecretKey>),
@@ -237,9 +237,9 @@ impl JoinRequest {
     }
 }
 
-/// Checks a request against the record of its token, which is `None` if the hub has no record.
+/// Verifies a join request against the hub's record of its token (`None` if the hub has no record).
 ///
-/// The function is pure and spends no use. It checks two signatures.
+/// Checks the signatures of both the token and the request. Has no side effects and does not consume a token use.
 pub fn verify_join(
     hub: &NodeIdentity,
     record: Option<&TokenRecord>,
@@ -254,7 +254,7 @@ pub fn verify_join(
     }
     if token.hub() == hub.display_name() && token.hub_key() != hub.author() {
         return Err(JoinRefused::Token {
-            detail: "its hub has a new key since: create a new one".to_owned(),
+            detail: "the issuing hub has rotated its key: create a new one".to_owned(),
         });
     }
     if token.hub_key() != hub.author() {
@@ -267,7 +267,7 @@ pub fn verify_join(
     }
     if !key::is_public_key(&request.operator_key.0) || request.operator_key == request.node_key {
         return Err(JoinRefused::Malformed {
-            detail: "the operator's key is not a key of its own".to_owned(),
+            detail: "the operator key must be a valid key that differs from the node key".to_owned(),
         });
     }
     let Some(record) = record.filter(|record| record.id() == token.id()) else {
@@ -297,7 +297,7 @@ impl VerifiedJoin {
         &self.target
     }
 
-    /// Returns the node's former key, if the node only wants a new one.
+    /// Returns the node's previous key if this join is a key rotation.
     pub fn former(&self) -> Option<Author> {
         self.succeeds
     }
@@ -312,9 +312,9 @@ impl VerifiedJoin {
         self.node_key
     }
 
-    /// Issues the certificates. Spends a use of the token, unless this key already joined with it.
+    /// Issues the node's certificates and consumes one use of the token, unless this key has already used it.
     ///
-    /// `record` is the record that [`verify_join`] checked. It stays unchanged on error.
+    /// `record` must be the record that was passed to [`verify_join`]. It is unchanged on error.
     pub fn grant(
         self,
         hub: &NodeIdentity,
@@ -443,7 +443,7 @@ fn target(request: &JoinRequest, spec: &TokenSpec) -> Result<JoinTarget, JoinRef
     Ok(JoinTarget::Member { namespace: namespace.clone(), site, node })
 }
 
-/// A signature that is written as hex.
+/// An Ed25519 signature that proves possession of a key, serialised as hex.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Proof(pub(crate) [u8; SIGNATURE_BYTES]);
 

@@ -1,4 +1,4 @@
-//! The joining node's side of enrolment: it makes keys, sends a request, and takes the hub's grant.
+//! Node side of enrolment: generates keys, builds the join request and validates the hub's grant.
 
 use std::path::Path;
 
@@ -14,41 +14,41 @@ use crate::key::SecretKey;
 use crate::token::join::{SitePattern, Token, TokenPurpose};
 use crate::{Credential, NodeIdentity, Principal, Role};
 
-/// Error of taking the hub's grant. The keys stay, and the node can safely ask again.
+/// Error from accepting a hub's grant. The generated keys are kept, so the join can safely be retried.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The data directory could not be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The certificates are damaged.
+    /// The certificates are not valid PEM.
     #[error("the hub sent damaged certificates")]
     Pem(#[from] ParsePemError),
-    /// The certificates belong to another holder.
+    /// The certificate chain is not valid for this fleet.
     #[error("the hub sent unusable certificates")]
     Certificates(#[from] PeerIdentityError),
     /// The root certificate is not that of the fleet.
     #[error("the hub sent an unusable root certificate: {0}")]
     Root(String),
-    /// The certificates are for another key or name than the node asked for.
+    /// The certificates are for a different key or name than the node requested.
     #[error("the hub's grant does not match the request: {0}")]
     NotAsked(String),
 }
 
-/// A node that is joining a fleet. Its keys are on disk, its identity is not.
+/// A node in the process of joining a fleet: its keys are on disk, but it has no certificates yet.
 #[derive(Debug)]
 pub struct JoiningNode {
     directory: Directory,
     key: SecretKey,
     operator: SecretKey,
-    /// Key that this join replaces; `None` for a first join.
+    /// The previous key if this join is a key rotation; `None` for a first join.
     pub(crate) former: Option<SecretKey>,
     /// See [`NodeIdentity::stolen_keys`].
     pub(crate) stolen_keys: Vec<Author>,
 }
 
 impl JoiningNode {
-    /// Makes the node's keys in `dir/identity`, or takes those of an earlier attempt. By these keys the hub
-    /// recognises the node when it asks again. Fails if `dir` holds an identity.
+    /// Generates the node's keys in `dir/identity`, or reuses those of an earlier attempt so that the hub recognises a
+    /// retry. Fails if `dir` already has a complete identity.
     pub fn begin(dir: &Path) -> Result<Self, IdentityError> {
         let directory = Directory::create_for_new(dir)?;
         let key = directory.node_key_or_new()?;
@@ -56,7 +56,8 @@ impl JoiningNode {
         Ok(Self { directory, key, operator, former: None, stolen_keys: vec![] })
     }
 
-    /// Makes the request for the connection that `exporter` belongs to. `node` names the node or the new hub.
+    /// Builds a signed join request bound to the connection of `exporter`. `node` is the name of the edge node or new
+    /// hub.
     pub fn request(
         &self,
         token: &Token,
@@ -68,14 +69,15 @@ impl JoiningNode {
         JoinRequest::new(token, keys, node, site, exporter)
     }
 
-    /// Keeps the API-only certificate that came with a grant. [`crate::ApiCertificate::load`] checks it.
+    /// Saves the API-only certificate that came with a grant. It is validated later, by
+    /// [`crate::ApiCertificate::load`].
     pub fn keep_api_certificate(&self, pem: &str) -> Result<(), IdentityError> {
         self.directory.write_api_chain(pem)
     }
 
-    /// Checks all of the hub's grant for `request`, and takes it. The identity is durable when this returns.
+    /// Validates the hub's grant against `request` and saves the resulting identity, which is durable on return.
     ///
-    /// `hosts` are the names and addresses under which a new hub's API will be called. Edges do not use them.
+    /// `hosts` are the DNS names and IP addresses for a new hub's API certificate. They are ignored for edges.
     pub fn accept(
         self,
         token: &Token,

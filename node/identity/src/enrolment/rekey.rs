@@ -1,11 +1,11 @@
-//! Replaces the key of an enrolled node.
+//! Key rotation for an enrolled node.
 //!
-//! The node makes the new identity beside the old one, in `rekey/identity` of the data directory. [`settle`]
-//! puts it in place as a whole. After a crash, the node has the old identity or the new one. [`settle`] then
-//! finishes the change.
+//! The new identity is staged in `rekey/identity` in the data directory, and [`finish_key_rotation`] swaps it in by
+//! renaming directories. After a crash the node has either the old or the new identity, and [`finish_key_rotation`]
+//! completes the swap.
 //!
-//! The old key stays valid until the node, with its new key, says where the old key's chains end
-//! ([`RetireRequest`]). So none of the old key's events are lost.
+//! The old key stays valid until the node, using its new key, reports the last event of each of the old key's chains
+//! ([`RetireRequest`]), so no event signed by the old key is lost.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,11 +20,12 @@ use crate::directory::Directory;
 use crate::key::{self, SIGNATURE_BYTES, SecretKey, hex_text};
 use crate::{IdentityError, JoiningNode, NodeIdentity, files};
 
-/// Directory in which the new identity is made.
+/// Subdirectory of the data directory in which the new identity is staged.
 const REKEY: &str = "rekey";
 const PROOF_DOMAIN: &[u8] = b"driftless retirement proof v1\0";
 
-/// A node's request to revoke its former key. A hub that wrote at thousands of sites sends several requests.
+/// A node's request to revoke its previous key after a key rotation. A hub that has written to thousands of sites
+/// splits it into several requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RetireRequest {
@@ -34,9 +35,9 @@ pub struct RetireRequest {
     /// The node's former key.
     #[serde(with = "hex_text")]
     pub former: Author,
-    /// The last events of the former key's chains, or a part of that list.
+    /// The last event of each of the previous key's chains, or one part of that list.
     pub list: List,
-    /// Whether certificates and tokens of the former key stay valid, because no other party had that key.
+    /// Whether certificates and tokens issued by the previous key stay valid, because it was not compromised.
     pub issued_stands: bool,
     /// Signature of the node's key over the request and the connection.
     #[serde(with = "hex_text")]
@@ -44,7 +45,7 @@ pub struct RetireRequest {
 }
 
 impl RetireRequest {
-    /// Makes and signs a request for the connection that `exporter` belongs to.
+    /// Creates and signs a revocation request, bound to the connection from which `exporter` was derived.
     pub fn new(node: &NodeIdentity, former: Author, list: List, exporter: &JoinExporter) -> Self {
         let node_key = node.author();
         let issued_stands = !node.stolen_keys.contains(&former);
@@ -54,21 +55,21 @@ impl RetireRequest {
         request
     }
 
-    /// Checks that the node at the other end of this connection holds the key that it names.
+    /// Verifies that the peer on this connection possesses the private key for `node_key`.
     pub fn verify(&self, exporter: &JoinExporter) -> Result<(), JoinRefused> {
         key::verify(&self.node_key.0, &self.transcript(exporter), &self.proof.0)
             .map_err(|_| JoinRefused::Proof)
     }
 
     fn transcript(&self, exporter: &JoinExporter) -> Vec<u8> {
-        let list = serde_json::to_vec(&self.list).expect("text and numbers always have a JSON form");
+        let list = serde_json::to_vec(&self.list).expect("strings and numbers always serialise to JSON");
         let stands = [u8::from(self.issued_stands)];
         [PROOF_DOMAIN, exporter, &self.node_key.0, &self.former.0, &stands, &list].concat()
     }
 }
 
 impl NodeIdentity {
-    /// Makes a new key for a hub that holds the fleet's authority. [`settle`] then replaces the old key.
+    /// Stages a new identity for a hub that has the fleet authority's key. [`finish_key_rotation`] activates it.
     pub fn rekey_hub(&self, dir: &Path, former_is_stolen: bool, now: u64) -> Result<(), IdentityError> {
         let authority = self.authority.as_ref().ok_or(IssueError::NotAnIssuer)?;
         let key = SecretKey::generate().map_err(IssueError::from)?;
@@ -87,14 +88,14 @@ impl NodeIdentity {
         next.save(&dir.join(REKEY))
     }
 
-    /// Returns the list of stolen keys for the time when this key is a former one.
+    /// Returns the `stolen_keys` of the next identity: the current list, plus the current key if `is_stolen`.
     fn stolen_with(&self, is_stolen: bool) -> Vec<Author> {
         self.stolen_keys.iter().copied().chain(is_stolen.then(|| self.author())).collect()
     }
 }
 
 impl JoiningNode {
-    /// Starts a join of a node that has an identity in `dir`, under its name but with a new key.
+    /// Begins a key rotation: a join under the existing name of `node`, with new keys staged in `dir`.
     pub fn succeeding(
         dir: &Path,
         node: &NodeIdentity,
@@ -106,8 +107,8 @@ impl JoiningNode {
     }
 }
 
-/// Replaces the old identity by a complete new one, and deletes the old keys. Continues a change that a crash
-/// interrupted. Returns whether the identity was replaced.
+/// Replaces the node's identity with the staged one, if that is complete, and deletes the old keys. Resumes a swap that
+/// a crash interrupted. Returns whether the identity was replaced.
 pub fn settle(dir: &Path) -> Result<bool, IdentityError> {
     let identity = dir.join("identity");
     let rekey = dir.join(REKEY);

@@ -1,11 +1,10 @@
-//! Renewal of an edge's certificates, also long after they have expired.
+//! Renewal of an edge's certificates, even long after they have expired.
 //!
-//! A site may be offline for a year, and its certificate lasts ninety days. The edge's `Member` fixes the
-//! rights of its key, so the key alone is enough to renew. The edge dials a hub on `driftless-join/1`, which
-//! needs no client certificate, and proves that it holds the key. It needs no token, and any hub of the fleet
-//! can answer.
+//! A certificate lasts ninety days, but a site may be offline for a year. The edge's `Member` defines the permissions
+//! of its key, so possession of the key is enough to renew. The edge connects to any hub of the fleet with ALPN
+//! `driftless-join/1`, which requires no client certificate, and proves possession of the key. No token is needed.
 //!
-//! A hub renews its own certificate: [`NodeIdentity::renew_hub`].
+//! A hub renews its own certificate with [`NodeIdentity::renew_hub`].
 
 use driftless_core::ids::Author;
 use serde::{Deserialize, Serialize};
@@ -45,13 +44,13 @@ pub struct RenewalGrant {
     pub hub_addresses: Vec<String>,
 }
 
-/// Error of taking renewed certificates. The node keeps its old ones.
+/// Error from accepting renewed certificates. The node keeps its old ones.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
-    /// The certificates are damaged.
+    /// The certificates are not valid PEM.
     #[error("the hub sent damaged certificates")]
     Pem(#[from] ParsePemError),
-    /// The certificates belong to another holder.
+    /// The certificate chain is not valid for this fleet.
     #[error("the hub sent unusable certificates")]
     Certificates(#[from] PeerIdentityError),
     /// The certificates are for another key or name.
@@ -60,7 +59,7 @@ pub enum RenewalError {
 }
 
 impl RenewalRequest {
-    /// Makes and signs a request for the connection that `exporter` belongs to.
+    /// Creates and signs a renewal request, bound to the connection from which `exporter` was derived.
     pub fn new(node: &NodeIdentity, exporter: &JoinExporter) -> Self {
         let mut request = Self {
             node_key: node.author(),
@@ -76,10 +75,10 @@ impl RenewalRequest {
     }
 }
 
-/// Renews the certificates of an edge, at a hub.
+/// Verifies an edge's renewal request on a hub and issues new certificates.
 ///
-/// `enrolled_as` is the enrolment of the request's key in the hub's replica. It is `None` for an unknown or
-/// revoked key. The function is pure, and the hub has nothing to write.
+/// `enrolled_as` is the identity under which the hub's replica has the request's key enrolled, or `None` if the key is
+/// unknown or revoked. Has no side effects, and the hub has nothing to persist.
 pub fn grant_renewal(
     hub: &NodeIdentity,
     request: &RenewalRequest,
@@ -103,7 +102,7 @@ pub fn grant_renewal(
 }
 
 impl NodeIdentity {
-    /// Checks renewed certificates and takes them. [`NodeIdentity::save`] makes them durable.
+    /// Validates renewed certificates and installs them in memory. Call [`NodeIdentity::save`] to persist them.
     pub fn take_renewal(&mut self, grant: &RenewalGrant) -> Result<(), RenewalError> {
         let chain = pem::decode_certificates(&grant.chain_pem)?;
         let operator = pem::decode_certificates(&grant.operator_pem)?;

@@ -1,4 +1,4 @@
-//! Tests of the files in a data directory, whole and damaged.
+//! Tests of saving and loading identity files, intact and corrupted.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -50,7 +50,7 @@ fn a_first_start_happens_once_and_survives_interruption() {
     assert!(NodeIdentity::exists(dir.path()));
     let again = NodeIdentity::create_fleet(dir.path(), "eu-1", "eu", &[], now());
     assert!(matches!(again, Err(IdentityError::Exists(_))));
-    // This is the state after a loss of power before the last file.
+    // Simulate a power failure before the last file was written.
     fs::remove_file(dir.path().join("identity/identity.json")).unwrap();
     let resumed = NodeIdentity::create_fleet(dir.path(), "eu-1", "eu", &[], now()).unwrap();
     assert_eq!((resumed.fleet, resumed.author()), (first.fleet, first.author()));

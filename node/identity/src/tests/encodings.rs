@@ -1,4 +1,4 @@
-//! Files of an identity, tokens and messages of enrolment have the encodings that `encodings.txt` shows.
+//! Golden tests: identity files, tokens and enrolment messages must match the encodings in `encodings.txt`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -131,7 +131,7 @@ fn reply_name(reply: &JoinReply) -> &'static str {
     }
 }
 
-/// Creates a fleet whose keys come from fixed seeds. All its signatures are then the same in each run.
+/// Creates a fleet with keys from fixed seeds, so that its signatures are deterministic.
 fn hub(dir: &Path) -> NodeIdentity {
     write_keys(dir, &[("authority.key", 1), ("node.key", 2), ("operator.key", 3)]);
     NodeIdentity::create_fleet(dir, "eu-1", "eu", &["hub.example.com".to_owned()], NOW).unwrap()

@@ -1,4 +1,4 @@
-//! Tests of real TLS handshakes in memory, accepted and refused.
+//! Tests of successful and rejected TLS handshakes, run in memory.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ fn another_fleet_is_refused_both_ways() {
     let ours = fleet.enrol_edge("store-17", "a", now());
     let theirs = foreign.enrol_edge("store-17", "a", now());
     assert_refused(sync(&ours, &foreign.hub), Side::Client, CertificateError::UnknownIssuer);
-    // This client takes the hub for one of its own fleet.
+    // This client trusts the hub's fleet but has a certificate from another fleet.
     let intruder = NodeIdentity { fleet: fleet.hub.fleet, ..theirs };
     assert_refused(sync(&intruder, &fleet.hub), Side::Server, CertificateError::UnknownIssuer);
 }
@@ -129,7 +129,7 @@ fn certificates_of_the_future_are_refused() {
     let refused = sync(&early, &fleet.hub).map(|_| ()).unwrap_err();
     assert_eq!(refused.side, Side::Server);
     fleet.hub.renew_hub(&[], soon).unwrap();
-    // Both certificates start later than the clock says. Each side concludes from its own that its clock is
+    // Neither certificate is valid yet by the system clock. Each side infers from its own certificate that its clock is
     // behind.
     sync(&early, &fleet.hub).unwrap();
 }
@@ -266,7 +266,7 @@ fn people_cannot_pass_for_nodes() {
     let fleet = Fleet::start(now());
     let mia = fleet.hub.issue_operator("mia", &["admin".to_owned()], now()).unwrap();
     let mallory = NodeIdentity { key: mia.key, chain: mia.chain, ..fleet.hub.clone() };
-    // TLS accepts her as a client, and her principal shows that she is no node. TLS refuses her as a server.
+    // TLS accepts the user as a client, with a principal that is not a node, but rejects her as a server.
     let (_, accepting) = sync(&mallory, &fleet.hub).unwrap();
     assert!(!peer(&fleet, accepting.peer_certificates()).unwrap().principal.is_node());
     assert_eq!(sync(&fleet.hub, &mallory).map(|_| ()).unwrap_err().side, Side::Client);
@@ -354,7 +354,7 @@ enum Side {
     Server,
 }
 
-/// A handshake that ended early: the side that ended it, and the error.
+/// A failed handshake: the side that aborted it, and its error.
 #[derive(Debug, PartialEq)]
 struct Refused {
     side: Side,
@@ -408,7 +408,7 @@ fn peer(fleet: &Fleet, chain: Option<&[CertificateDer<'static>]>) -> Result<Peer
     PeerIdentity::from_connection_certs(&fleet.hub.fleet, chain.unwrap_or_default())
 }
 
-/// A certificate that says hub eu-1 for `key`, signed by `signer` under the name of `parent`.
+/// Forges a certificate that identifies `key` as hub eu-1, signed by `signer` with `parent` as the issuer name.
 fn forged(
     fleet: &Fleet,
     name: &str,

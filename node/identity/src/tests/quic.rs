@@ -1,4 +1,4 @@
-//! The configurations on a real QUIC endpoint, as the shell uses them.
+//! Tests the TLS configurations on a real QUIC endpoint, as the daemon uses them.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The times by which a node judges certificates.
+//! The clock against which a node checks certificate validity.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,47 +11,52 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::unix_time;
 
-/// A node's time, and the time at which its site last heard a hub, in Unix seconds. Clones share the latter.
+/// A node's clock together with the time of its site's last contact with a hub, in Unix seconds. Clones share the
+/// latter.
 ///
-/// A site without a hub can renew nothing. So a credential that was good when the site last heard a hub stays good.
+/// A disconnected site cannot renew certificates, so those that were valid at the last hub contact continue to be
+/// accepted.
 #[derive(Debug, Clone)]
 pub struct TlsClock {
     now: fn() -> u64,
-    /// 0 at a hub.
+    /// Time of the last contact with a hub; 0 on a hub, or if there has been none.
     hub_heard: Arc<AtomicU64>,
 }
 
 impl Default for TlsClock {
-    /// Reads the machine's clock.
+    /// Uses the system clock.
     fn default() -> Self {
         Self::new(|| UnixTime::now().as_secs())
     }
 }
 
 impl TlsClock {
-    /// Makes a clock that has heard no hub.
+    /// Creates a clock with the time source `now` and no recorded hub contact.
     pub fn new(now: fn() -> u64) -> Self {
         Self { now, hub_heard: Arc::default() }
     }
 
-    /// Returns the time at which the site last heard a hub.
+    /// Returns the time of the site's last contact with a hub, if any.
     pub fn hub_heard(&self) -> Option<u64> {
         Some(self.hub_heard.load(Ordering::Relaxed)).filter(|at| *at > 0)
     }
 
-    /// Sets that time, for all configurations with this clock.
+    /// Records the time of the last contact with a hub, for all TLS configurations that share this clock.
     pub fn set_hub_heard(&self, at: u64) {
         self.hub_heard.store(at, Ordering::Relaxed);
     }
 
-    /// Returns the clock for rustls. It is never earlier than a certificate that its user holds.
+    /// Returns a rustls time provider that never reports a time before `earliest`, the start of validity of the
+    /// caller's own certificate.
     ///
-    /// A machine without a battery starts in 1970. Until its clock is set, it would find every certificate not yet valid.
+    /// A machine without a battery-backed clock boots in 1970, and would otherwise reject every certificate as not yet
+    /// valid.
     pub(super) fn not_before(&self, earliest: u64) -> Arc<dyn TimeProvider> {
         Arc::new(NotBefore { now: self.now, earliest })
     }
 
-    /// Runs a check at the present time. If that fails, the check may pass at the time when a hub was heard.
+    /// Runs `check` at `now` and, if that fails, at the time of the last hub contact. Returns the first error if both
+    /// fail.
     pub(super) fn now_or_then<T>(
         &self,
         now: UnixTime,
@@ -73,7 +78,7 @@ impl TimeProvider for NotBefore {
     }
 }
 
-/// Verifies clients now, or as of the time when a hub was heard.
+/// Client certificate verifier that accepts certificates valid either now or at the last hub contact.
 #[derive(Debug)]
 pub(super) struct ClientsNowOrThen {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,

@@ -1,18 +1,17 @@
-//! Access tokens: secrets that a program shows to the API in place of a certificate.
+//! Access tokens: bearer tokens with which service accounts authenticate to the API instead of a certificate.
 //!
 //! A token is one line: `driftless_v1_`, followed by these fields in base64url:
 //!
-//! - the key of the hub that minted it (32 bytes)
-//! - its id (16 bytes)
-//! - the end of its validity (8 bytes, Unix seconds, big-endian)
-//! - the name and the roles as text (`ci viewer@acme,operator`)
-//! - the hub's signature over all of it and the fleet (64 bytes)
+//! - the public key of the issuing hub (32 bytes)
+//! - the token id (16 bytes)
+//! - the expiry time (8 bytes, Unix seconds, big-endian)
+//! - the user name and roles as text (`ci viewer@acme,operator`)
+//! - the hub's signature over these fields and the fleet id (64 bytes)
 //!
-//! Any node that knows the keys of hubs can check a token without asking another node.
+//! Any node that knows the hubs' keys can verify a token offline.
 //!
-//! Conditions follow the roles in the form of roles. `since@1790000000` is the time of minting. `at@hubs`
-//! limits the token to hubs. Nodes of the first release read conditions as unknown roles, and accept the
-//! token everywhere.
+//! Further claims are appended as pseudo-roles: `since@1790000000` is the time of issue, and `at@hubs` restricts the
+//! token to hubs. Nodes running the first release treat them as unknown roles, and so do not enforce the restriction.
 
 use std::fmt;
 use std::str::FromStr;
@@ -34,25 +33,25 @@ pub const ACCESS_SECONDS_MAX: u64 = 366 * 24 * 60 * 60;
 const CHARS_MAX: usize = 1_024;
 /// Maximum length of name and roles together, in bytes.
 const HOLDER_BYTES_MAX: usize = 512;
-/// Prefixes of the conditions of a token; no role has these names.
+/// Prefixes of the pseudo-roles that encode a token's claims. No real role has these names.
 const SINCE: &str = "since@";
 const AT: &str = "at@";
 const SIGNATURE_DOMAIN: &[u8] = b"driftless access token v1\0";
 
-/// Content of a token, which is not yet verified: see [`AccessToken::check`].
+/// The claims of an access token. They are untrusted until [`AccessToken::check`] succeeds.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AccessToken {
     /// Key of the hub that the token names as its issuer.
     pub issuer: Author,
     /// Id by which operators revoke the token.
     pub id: TokenId,
-    /// End of its validity, in Unix seconds.
+    /// Expiry time, in Unix seconds.
     pub expires: u64,
     /// Name of the holder.
     pub name: String,
     /// Roles of the holder.
     pub roles: Vec<String>,
-    /// Time of minting, in Unix seconds. Hubs of the first release do not state it.
+    /// Time of issue, in Unix seconds; `None` if the issuing hub ran the first release.
     pub minted: Option<u64>,
     /// Kind of node that accepts the token; `None` means all nodes.
     pub at: Option<NodeKind>,
@@ -64,7 +63,7 @@ pub struct AccessToken {
 pub enum NodeKind {
     /// Only hubs accept the token.
     Hubs,
-    /// Only nodes of sites accept the token.
+    /// Only edge nodes accept the token.
     Edges,
 }
 
@@ -86,10 +85,10 @@ impl FromStr for NodeKind {
     }
 }
 
-/// Reason why a node refuses a token. Nothing was changed.
+/// Reason why a node rejects an access token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    /// The text is not a whole, unchanged token.
+    /// The string is not a well-formed access token.
     #[error(
         "the bearer token is none of this fleet: copy the whole line that `driftless token create` printed"
     )]
@@ -110,15 +109,16 @@ pub enum AccessError {
     #[error("the bearer token was revoked")]
     Revoked,
     /// The token is valid only at other nodes.
-    #[error("the bearer token counts at {} only, and this node is none of them", .0.name())]
+    #[error("the bearer token is valid at {} only, and this node is none of them", .0.name())]
     NotHere(NodeKind),
 }
 
 impl NodeIdentity {
-    /// Mints an access token for `seconds`, from 128 fresh random bits. Returns its content and its text.
+    /// Mints an access token that is valid for `seconds` (at most a year), with `random` as its id. Returns its claims
+    /// and the encoded token.
     ///
     /// # Errors
-    /// Fails if this node is not a hub, or if certificates could not carry the name and the roles.
+    /// Fails if this node is not a hub, or if the name or roles would be invalid in a certificate.
     pub fn mint_access(
         &self,
         name: &str,
@@ -164,14 +164,14 @@ impl NodeIdentity {
 }
 
 impl AccessToken {
-    /// Reads the content of a token. It checks no signature, so refusing guesses is cheap.
+    /// Decodes a token without verifying its signature, so that malformed input is rejected cheaply.
     pub fn parse(text: &str) -> Result<Self, AccessError> {
         let packed = text.strip_prefix(ACCESS_PREFIX).filter(|_| text.len() <= CHARS_MAX);
         let packed = packed.and_then(|packed| URL_SAFE_NO_PAD.decode(packed).ok());
         Self::unpack(&packed.ok_or(AccessError::NotAToken)?).ok_or(AccessError::NotAToken)
     }
 
-    /// Checks that a trusted hub signed this token for the fleet. It does not check the time.
+    /// Verifies that a trusted hub signed this token for `fleet`. Does not check expiry.
     pub fn check(&self, fleet: &FleetId, is_hub: impl Fn(&Author) -> bool) -> Result<(), AccessError> {
         if !is_hub(&self.issuer) {
             return Err(AccessError::Issuer);
@@ -180,7 +180,7 @@ impl AccessToken {
             .map_err(|_| AccessError::Signature)
     }
 
-    /// Converts the holder to a caller of the API.
+    /// Returns the API caller that this token authenticates.
     pub fn caller(&self) -> Caller {
         let principal = Principal::User { name: self.name.clone() };
         Caller { name: principal.to_string(), roles: self.roles.clone(), site: None }
@@ -203,7 +203,7 @@ impl AccessToken {
         let mut roles = roles.split(',').map(checked_role).collect::<Result<Vec<_>, _>>().ok()?;
         let mut minted = None;
         let mut at = None;
-        // A condition in another place, or a second one, makes the text differ from the signed one.
+        // A misplaced or repeated claim changes the re-encoded body, so the signature check fails.
         let mut condition =
             |name: &str| Some(roles.pop_if(|role| role.starts_with(name))?.split_off(name.len()));
         if let Some(kind) = condition(AT) {

@@ -1,13 +1,13 @@
-//! Join tokens: secrets that a new node shows to a hub, and the hub's records of them.
+//! Join tokens, which a new node presents to a hub to enrol, and the hub's records of them.
 //!
 //! A token is one line: `driftless-token:v1:`, followed by these fields in base64url:
 //!
-//! - the length of its body (4 bytes, big-endian)
+//! - the length of the body (4 bytes, big-endian)
 //! - the body (JSON)
-//! - the minting hub's signature
+//! - the issuing hub's signature
 //!
-//! The signature reveals a token that was cut or edited, before a node dials. The [`TokenRecord`] at the
-//! minting hub decides whether the token is still valid.
+//! The signature lets a node detect a truncated or edited token before it connects. Whether the token is still valid is
+//! decided by the [`TokenRecord`] on the issuing hub.
 
 mod record;
 
@@ -38,11 +38,11 @@ const USES_MAX: u32 = 1_000;
 /// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 16;
 
-/// 128 random bits that name a token. They are no secret: a token also needs the hub's signature.
+/// A random 128-bit token id. It is not secret, because a token also needs the hub's signature.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId(pub [u8; 16]);
 
-/// Rights of a token, as the operator requests them.
+/// What a join token permits, as requested by the operator who creates it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TokenSpec {
@@ -54,7 +54,7 @@ pub struct TokenSpec {
     pub addresses: Vec<String>,
     /// Number of different nodes that may join.
     pub uses: u32,
-    /// End of its validity, in Unix seconds.
+    /// Expiry time, in Unix seconds.
     pub expires: u64,
 }
 
@@ -82,18 +82,18 @@ pub enum TokenPurpose {
 pub enum SitePattern {
     /// One site, new or existing.
     Named(String),
-    /// Sites that do not exist yet and match this pattern. `*` stands for one or more characters.
+    /// Sites that do not exist yet and match this pattern, in which `*` matches one or more characters.
     New(String),
 }
 
-/// A token, minted or read. Its signature was checked in both cases.
+/// A join token that was minted locally, or parsed and found to have a valid signature.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     body: Body,
     text: String,
 }
 
-/// Error of minting a token. Nothing was changed.
+/// Error from minting a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MintError {
     /// Only hubs mint tokens.
@@ -114,16 +114,16 @@ pub enum MintError {
     TooLong(usize),
 }
 
-/// Reason why a text is not a token. Nothing was changed.
+/// Error from parsing a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseTokenError {
-    /// The text does not begin like a token.
+    /// The string lacks the join token prefix.
     #[error("not a join token: one begins with \"{PREFIX}\" and is printed by `driftless token create`")]
     NotAToken,
-    /// The text is broken over lines, or holds several tokens.
+    /// The string contains whitespace: it was wrapped over lines, or contains several tokens.
     #[error("token has white space in it: pass it as one line, for example --join @FILE")]
     WhiteSpace,
-    /// The token has another version.
+    /// The token has an unsupported format version.
     #[error(
         "token of version {0:?}, this software reads {VERSION}: create it with a hub of the same release, or update this node"
     )]
@@ -131,7 +131,7 @@ pub enum ParseTokenError {
     /// The end of the token is missing.
     #[error("token is cut short: copy the whole line")]
     Truncated,
-    /// The text differs from the one that the hub signed.
+    /// The encoding or the signature is invalid.
     #[error("token is damaged: copy it again, or create a new one")]
     Damaged,
     /// The text is longer than a token may be.
@@ -139,7 +139,7 @@ pub enum ParseTokenError {
     TooLong,
 }
 
-/// Reason why a token is not valid. Nothing was changed.
+/// Reason why a well-formed join token is no longer valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The token has expired.
@@ -155,9 +155,9 @@ pub enum TokenError {
 }
 
 impl Token {
-    /// Mints a token and the record that its hub keeps, from 128 fresh random bits.
+    /// Mints a join token with `random` as its id, together with the record for the hub to store.
     ///
-    /// The record must be durable before the caller shows the token.
+    /// The caller must persist the record before handing out the token.
     pub fn mint(
         hub: &NodeIdentity,
         spec: TokenSpec,
@@ -182,8 +182,8 @@ impl Token {
         Ok((Self { body, text }, record))
     }
 
-    /// Reads a token, and checks the hub's signature. [`Token::verify`] and the hub decide whether it is
-    /// still valid.
+    /// Parses a join token and verifies its signature. Expiry is checked by [`JoinToken::verify`]; revocation and
+    /// remaining uses are checked by the hub.
     pub fn parse(text: &str) -> Result<Self, ParseTokenError> {
         let text = text.trim();
         let rest = text.strip_prefix(PREFIX).ok_or(ParseTokenError::NotAToken)?;
@@ -201,7 +201,7 @@ impl Token {
         Ok(Self { body, text: text.to_owned() })
     }
 
-    /// Checks that the token is still valid at `now`.
+    /// Checks that the token has not expired at `now`.
     pub fn verify(&self, now: u64) -> Result<(), TokenError> {
         match now.checked_sub(self.spec().expires) {
             Some(seconds) => Err(TokenError::Expired { seconds, hub: self.hub().to_owned() }),
@@ -214,7 +214,7 @@ impl Token {
         self.body.id
     }
 
-    /// Returns the fleet to join. Its id is the key that every hub of the fleet has to prove.
+    /// Returns the id of the fleet to join. It is the root public key to which the hub's certificate must chain.
     pub fn fleet(&self) -> FleetId {
         self.body.fleet
     }
@@ -229,12 +229,12 @@ impl Token {
         self.body.hub_key
     }
 
-    /// Returns the rights of the token.
+    /// Returns what the token permits.
     pub fn spec(&self) -> &TokenSpec {
         &self.body.spec
     }
 
-    /// Returns the token as one line. It is a secret.
+    /// Returns the encoded token, which is a secret.
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -268,7 +268,7 @@ impl SitePattern {
     fn is_valid(&self) -> bool {
         match self {
             Self::Named(name) => is_label(name),
-            // A pattern has one star, because the matches of `a*b*c` would be hard to predict.
+            // Allow only one `*`, because the matches of `a*b*c` would be hard to predict.
             Self::New(pattern) => is_label(&pattern.replacen('*', "x", 1)),
         }
     }
@@ -294,7 +294,7 @@ impl fmt::Debug for TokenId {
     }
 }
 
-/// The text is not 32 hex characters. Nothing was changed.
+/// Error for a token id that is not 32 hex characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a token id is 32 hex characters")]
 pub struct ParseTokenIdError;
@@ -327,12 +327,12 @@ struct Body {
 
 impl Body {
     fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("text and numbers always have a JSON form")
+        serde_json::to_vec(self).expect("strings and numbers always serialise to JSON")
     }
 }
 
 fn unpack(packed: &str) -> Result<Body, ParseTokenError> {
-    // A truncated text can end at a place where base64 cannot end.
+    // An invalid base64 length or final symbol indicates truncation.
     let bytes = URL_SAFE_NO_PAD.decode(packed).map_err(|error| match error {
         base64::DecodeError::InvalidLastSymbol { .. } | base64::DecodeError::InvalidLength(_) => {
             ParseTokenError::Truncated

@@ -57,7 +57,7 @@ fn a_retry_costs_no_second_use() {
     let first = JoiningNode::begin(&dir).unwrap();
     ask(&fleet, &mut record, &first, &token, "store-1", &JoinFacts::default()).unwrap();
     assert_eq!(record.uses_left(), 1);
-    // The answer was lost and the machine restarted; the hub has written site and member.
+    // The reply was lost and the machine restarted, after the hub had written the `Site` and `Member`.
     let again = JoiningNode::begin(&dir).unwrap();
     let key = again.request(&token, "a", None, &EXPORTER).node_key;
     let facts = JoinFacts { site_exists: true, name_held_by: Some(key), ..JoinFacts::default() };
@@ -76,7 +76,7 @@ fn the_last_use_can_be_retried_but_not_shared() {
     ask(&fleet, &mut record, &one, &token, "store-1", &JoinFacts::default()).unwrap();
     let refused = ask(&fleet, &mut record, &two, &token, "store-1", &JoinFacts::default()).unwrap_err();
     assert_eq!(refused, JoinRefused::Exhausted { uses: 1 });
-    // Two nodes may be verified before either is granted. They still share no use of the token.
+    // Two nodes can both be verified before either is granted, but only one gets the token's last use.
     let (token, mut record) = fleet.token(for_site("store-2"), 1, NOW);
     let verified = [&one, &two].map(|node| {
         let request = node.request(&token, "a", None, &EXPORTER);
@@ -178,7 +178,7 @@ fn a_hub_needs_the_authority_to_enrol_a_hub() {
     let verify = |hub| verify_join(hub, Some(&record), &request, &EXPORTER, NOW).unwrap();
     let refused = verify(&fleet.hub).grant(&fleet.hub, &mut record.clone(), &JoinFacts::default(), NOW);
     assert_eq!(refused.unwrap_err(), JoinRefused::AuthorityNotHere { hub: "eu-1".to_owned() });
-    // The holder of the authority's key makes the certificate, and any hub hands it over.
+    // The holder of the authority key signs the certificate offline, and any hub can deliver it.
     let key = SecretKey::from_pem(&std::fs::read_to_string(&file).unwrap()).unwrap();
     let issuer = certificate::issuer(&key, "us-1", request.node_key, NOW).unwrap();
     let facts = JoinFacts { issuer: Some(issuer.clone()), ..JoinFacts::default() };
@@ -243,7 +243,7 @@ fn joining(fleet: &Fleet, name: &str) -> JoiningNode {
     JoiningNode::begin(&fleet.dir.path().join(name)).unwrap()
 }
 
-/// One attempt, as the hub of the fleet answers it.
+/// Makes one join attempt against the fleet's hub and returns the outcome.
 fn ask(
     fleet: &Fleet,
     record: &mut TokenRecord,
@@ -266,7 +266,7 @@ fn a_name_goes_to_another_key_only_with_the_word_of_the_one_that_has_it() {
     let succeeding = JoiningNode::succeeding(dir.path(), &edge, false).unwrap();
     let stranger = joining(&fleet, "stranger");
     for node in [&stranger, &succeeding] {
-        // The former key has another enrolment, or was revoked. So its signature does not help.
+        // The previous key is revoked or enrolled under another name, so its signature authorises nothing.
         let taken = ask(&fleet, &mut record, node, &token, "store-1", &held_by(edge.author()));
         assert!(matches!(taken, Err(JoinRefused::NameTaken { .. })));
     }

@@ -1,4 +1,4 @@
-//! The record that a hub keeps of a token that it minted.
+//! A hub's persistent record of a join token that it issued.
 
 use driftless_core::ids::Author;
 use serde::{Deserialize, Serialize};
@@ -6,20 +6,20 @@ use serde::{Deserialize, Serialize};
 use super::{TokenId, TokenSpec, USES_MAX};
 use crate::key::hex_text;
 
-/// Number of bytes of a node's key that the record keeps to recognise the node's next attempt.
+/// Length of the public key prefix, in bytes, by which a token record recognises a node's retry.
 const USER_BYTES: usize = 8;
 
-/// The uses of one token. The minting hub stores them under the token's id.
+/// The state of one join token: its spec, revocation flag and uses. The issuing hub stores it under the token's id.
 ///
-/// The record fits into one record of the store: it takes at most 13 KiB, after a thousand uses.
+/// It takes at most 13 KiB, after a thousand uses, and so fits in one store record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenRecord {
     head: Head,
-    /// The first bytes of the keys that joined, in order.
+    /// Public key prefixes of the nodes that have used the token, in join order.
     used_by: Vec<[u8; USER_BYTES]>,
 }
 
-/// The bytes are not a valid record of a token. Nothing was changed.
+/// Error for bytes that are not a valid encoded token record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("damaged token record")]
 pub struct TokenRecordError;
@@ -34,7 +34,7 @@ impl TokenRecord {
         self.head.id
     }
 
-    /// Returns the rights of the token.
+    /// Returns what the token permits.
     pub fn spec(&self) -> &TokenSpec {
         &self.head.spec
     }
@@ -55,7 +55,7 @@ impl TokenRecord {
         self.head.spec.uses - self.used_by.len() as u32
     }
 
-    /// Returns whether this node joined with the token before. Its next attempt then costs no use.
+    /// Returns whether the node with this key has already used the token, in which case a retry consumes no use.
     pub fn was_used_by(&self, key: &Author) -> bool {
         self.used_by.contains(&user(key))
     }
@@ -77,10 +77,10 @@ impl TokenRecord {
         true
     }
 
-    /// Encodes the record for the store: the length of the JSON part (4 bytes, big-endian), that part, and
-    /// the users.
+    /// Encodes the record for storage: the length of the JSON header (4 bytes, big-endian), the header, and the key
+    /// prefixes of the nodes that used the token.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let head = serde_json::to_vec(&self.head).expect("text and numbers always have a JSON form");
+        let head = serde_json::to_vec(&self.head).expect("strings and numbers always serialise to JSON");
         let length = u32::try_from(head.len()).expect("a token's body is bounded by BODY_BYTES_MAX");
         [&length.to_be_bytes()[..], &head, self.used_by.as_flattened()].concat()
     }
