@@ -1,10 +1,10 @@
-//! Entries: what programs beside a node keep in the fleet, in a [`Store`](driftless_store::Store).
+//! Replication of entries: the data that applications keep in a node's embedded [`Store`](driftless_store::Store).
 //!
-//! The entries of a site's programs are in one scope of the site's own. Hubs hold it, and those nodes of the site whose
-//! programs have asked for it, in this run or an earlier one.
+//! A site's entries live in one scope of their own. It is replicated to the hubs, and to those nodes of the site at
+//! which an application has ever opened the store.
 //!
-//! Nodes of release 0.1.0 end each session in which an entry occurs. So while a hub of the fleet lacks the capability
-//! `entries`, this node neither writes entries nor asks for them.
+//! Nodes of release 0.1.0 close any session that carries an entry, so this node neither writes nor subscribes to
+//! entries while any hub lacks the `entries` capability.
 
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind, Scope, ScopeKind};
@@ -15,15 +15,15 @@ use driftless_fleet::hubs::capabilities::{NodeVersion, lacking, other_hubs};
 use driftless_store::{Error, Watchers};
 use driftless_sync::proto::{Engine, Interest, PeerKind};
 
-/// The local record that exists once this edge has caught up on its site's entries for the first time.
+/// Key of the node-local record that marks this edge's initial sync of its site's entries as complete.
 const CAUGHT_UP_RECORD: &str = "entries-caught-up";
 
-/// What a node has to do with entries.
+/// A node's subscription to its site's entries, and whether the fleet's hubs support entries.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
-    /// Scope of the node's own site. `None` at a hub, which wants all scopes.
+    /// The scope of the site's entries. `None` at a hub, which replicates all scopes.
     own: Option<Scope>,
-    /// Whether a program has asked for them in this run, or the replica shows that one did earlier.
+    /// Whether an application has requested entries, since this start or (according to the replica) before it.
     is_asked_for: bool,
     /// Whether [`CAUGHT_UP_RECORD`] exists.
     has_caught_up: bool,
@@ -31,13 +31,13 @@ pub(crate) struct Entries {
     pub(crate) watchers: Watchers,
 }
 
-/// Whether the hubs of the fleet know entries.
+/// Whether all hubs of the fleet support entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Hubs {
-    /// This node has not heard of any hub.
+    /// The replica contains no enrolled hub yet.
     #[default]
     Unheard,
-    /// These hubs do not.
+    /// Comma-separated names of the hubs that lack the capability.
     Old(String),
     Ready,
 }
@@ -55,7 +55,7 @@ impl Entries {
         self.is_asked_for = true;
     }
 
-    /// Asks for the entries again if an earlier run did, because the edge now serves them without waiting for a hub.
+    /// Restores the subscription from before a restart, since the edge serves stored entries without waiting for a hub.
     pub(crate) fn resume(&mut self, replica: &Held) -> Result<(), StoreError> {
         let Some(own) = &self.own else { return Ok(()) };
         self.has_caught_up = replica.local(CAUGHT_UP_RECORD)?.is_some();
@@ -85,13 +85,13 @@ impl Entries {
         Ok(())
     }
 
-    /// Reads again what the hubs know. Returns whether that has changed.
+    /// Re-reads from the replica whether the hubs support entries. Returns whether that has changed.
     pub(crate) fn look(&mut self, replica: &Held) -> Result<bool, StoreError> {
         let hubs = Hubs::of(replica)?;
         Ok(std::mem::replace(&mut self.hubs, hubs) != self.hubs)
     }
 
-    /// Adds the entries to the scopes that a node wants, or takes them out while a hub does not know them.
+    /// Adds the scope of the site's entries to `interest` if it was requested, or removes it while a hub lacks support.
     pub(crate) fn settle(&self, interest: &mut Interest) {
         let (Interest::Scopes(scopes), Some(own)) = (interest, &self.own) else { return };
         if self.hubs != Hubs::Ready {
@@ -120,7 +120,7 @@ impl Entries {
             .collect())
     }
 
-    /// Returns why a program cannot write entries now.
+    /// Fails if applications cannot write entries yet, because no hub is known or a hub lacks support.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match &self.hubs {
             Hubs::Ready => Ok(()),

@@ -1,8 +1,8 @@
-//! Links: QUIC connections to other nodes, dialled and accepted, and the sessions on them.
+//! Links: outgoing and incoming QUIC connections to other nodes, and the replication sessions on them.
 //!
-//! The fleet's documents name the nodes to dial, and the node reads them before each attempt. An edge keeps
-//! one [uplink](super::links::uplink). A hub keeps one link to every other hub. After a link ends, the node
-//! dials again with a growing, jittered pause. The engine handles the content of sessions.
+//! Peer addresses come from the fleet's documents, and are re-read before each attempt. An edge keeps one
+//! [uplink](super::links::uplink), and a hub keeps one link to every other hub. When a link ends, the node redials with
+//! jittered exponential backoff. The sync engine handles the content of sessions.
 
 pub(crate) mod blobs;
 pub(crate) mod deliveries;
@@ -42,15 +42,16 @@ use traffic::Counted;
 
 /// Time limit of a handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// First and longest pause before a link is dialled again.
+/// Initial and maximum backoff before a link is redialled.
 pub(crate) const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(20));
-/// After a session of this length, the pauses start from the first one again.
+/// Duration after which a session counts as stable, which resets the redial backoff.
 pub(crate) const SETTLED: Duration = Duration::from_secs(10);
-/// Interval at which a hub looks for hubs without a link.
+/// Interval at which a hub checks for newly enrolled hubs to dial.
 const LOOK_AROUND: Duration = Duration::from_secs(1);
-/// Time after its start for which a hub leaves dialling to hubs whose names come first.
+/// Time after startup during which a hub does not dial hubs whose names sort before its own, to avoid duplicate
+/// connections.
 const FIRST_TURN_MS: u64 = 1_000;
-/// Number of running handshakes from which on new clients have to prove their address first.
+/// Number of concurrent handshakes at which new clients must validate their address first (QUIC Retry).
 const HANDSHAKES_BUSY: usize = 64;
 /// Maximum number of running handshakes.
 const HANDSHAKES_MAX: usize = 1_024;
@@ -77,7 +78,7 @@ pub(crate) async fn accept(runtime: Runtime) {
         while sessions.try_join_next().is_some() {}
         let busy = HANDSHAKES_MAX - handshakes.available_permits() >= HANDSHAKES_BUSY;
         if busy && !incoming.remote_address_validated() {
-            // An unproven address costs one packet, and the client comes back with the proof.
+            // A Retry costs one packet and no state; the client returns with an address validation token.
             if let Err(unable) = incoming.retry() {
                 unable.into_incoming().refuse();
             }
@@ -123,7 +124,7 @@ fn alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
 /// Close code of a refusal that has no [`Reason`]. Releases before 0.3.0 use it for every refusal.
 const REFUSED: u32 = 2;
 
-/// Reason why a connection has no session.
+/// Reason why this node refused to open a session on a connection.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error("no certificate was presented")]
@@ -176,7 +177,7 @@ pub(crate) async fn session(
     let _ = opened.map(|opened| opened.send((id, key)));
     let owner = runtime.owner.clone();
     let (offer, offered) = oneshot::channel();
-    // The first frames of a peer begin with its greeting.
+    // The peer's first frames begin with its handshake, which says whether it offers blobs.
     let mut offer = Some(offer);
     let deliver = |frames| {
         let offer = offer.take();
@@ -200,7 +201,7 @@ pub(crate) async fn session(
     let (closed, close_reason) = (reason.clone(), connection.close_reason());
     let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
     open.session = None;
-    // A node that stops has closed its sessions itself.
+    // If the node is stopping, it has already closed its sessions.
     let closed = runtime.owner.write_async(move |node| {
         if let Some(quinn::ConnectionError::ApplicationClosed(close)) = close_reason {
             let code = u32::try_from(close.error_code.into_inner()).unwrap_or(u32::MAX);
@@ -215,10 +216,10 @@ pub(crate) async fn session(
     reason
 }
 
-/// A session that the owner knows. The owner learns of its end even if the session's task is dropped.
+/// Guard that reports the end of a session to the writer thread even if the session's task is cancelled.
 struct Open {
     owner: Handle<Node>,
-    /// Id of the session; `None` once the owner was told of its end.
+    /// The session's id; `None` once its end has been reported.
     session: Option<SessionId>,
 }
 
@@ -227,8 +228,8 @@ impl Drop for Open {
         let Some(session) = self.session else { return };
         let told =
             self.owner.write_async(move |node| node.closed(session, "given up by this node".to_owned(), 0));
-        // If the owner's queue is full, a task has to wait for a place. Without a runtime, the node stops
-        // anyway.
+        // If the writer thread's queue is full, a task has to wait for capacity. Without a runtime, the node is
+        // stopping anyway.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(told);
         }
@@ -275,7 +276,7 @@ async fn admit(
     Ok(Admitted { id, kind: named, key })
 }
 
-/// A hub according to the fleet's documents.
+/// A hub's name, region, key and addresses, as recorded in its `Hub` and `HubStatus` documents.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KnownHub {
     pub(crate) name: String,
@@ -318,7 +319,7 @@ async fn dial_session(runtime: &Runtime, address: &str) -> Result<(String, Optio
     Ok((reason, met.try_recv().ok().map(|(_, key)| key)))
 }
 
-/// A pause that grows with each failure, and differs between nodes.
+/// Exponential backoff with jitter.
 pub(crate) struct Backoff {
     pause: Duration,
     first: Duration,
@@ -335,7 +336,7 @@ impl Backoff {
         self.pause = (self.pause * 2).min(self.longest);
     }
 
-    /// Waits for the pause, or until an operator heals links. Then the pauses start from the first one again.
+    /// Sleeps for the current backoff, or until an operator heals cut links, which also resets the backoff.
     pub(crate) async fn wait_or_healed(&mut self, healed: &mut watch::Receiver<()>) {
         tokio::select! {
             () = self.wait() => {}
@@ -347,7 +348,7 @@ impl Backoff {
         self.pause = self.first;
     }
 
-    /// Limits the next pause.
+    /// Caps the next delay at `longest`.
     pub(crate) fn shorten(&mut self, longest: Duration) {
         self.pause = self.pause.min(longest);
     }
@@ -360,11 +361,11 @@ pub(crate) fn random_fraction() -> f64 {
     f64::from(u16::from_be_bytes(random)) / f64::from(u16::MAX)
 }
 
-/// Target of a link. Its addresses are read before each round of dialling.
+/// The peer that a link dials. Its addresses are re-read before each round of attempts.
 enum Target {
-    /// One given address, with any node.
+    /// One configured address, whichever node listens there.
     Given(String),
-    /// These addresses, until the fleet's documents name other hubs.
+    /// Bootstrap addresses, used until the fleet's documents name other hubs.
     Seeds(Vec<String>),
     /// The hub of this name.
     Hub(String),
@@ -381,7 +382,7 @@ impl Target {
     }
 }
 
-/// Keeps one link to a target.
+/// Maintains one link to `target`, redialling with backoff whenever it ends.
 async fn keep_link(runtime: Runtime, target: Target) {
     let mut backoff = Backoff::new(PAUSE);
     let mut healed = runtime.healed();
@@ -417,7 +418,7 @@ async fn keep_link(runtime: Runtime, target: Target) {
 /// Keeps an edge's uplink, and its links to the other nodes of its site.
 pub(crate) async fn keep_edge_links(runtime: Runtime, hubs: Vec<String>, peers: Vec<String>) {
     let mut links = JoinSet::new();
-    // With a single given hub, there is no other one to ask.
+    // With only one configured hub, there is no other hub to probe.
     if hubs.len() != 1 {
         links.spawn(uplink::ask_around(runtime.clone(), hubs.clone()));
     }
@@ -447,7 +448,7 @@ pub(crate) async fn keep_hub_links(runtime: Runtime) {
 }
 
 impl Node {
-    /// Returns the hubs that may have a session with this node. A hub whose own key was revoked has none.
+    /// Returns the hubs whose keys are not revoked, or none if this node's own key is revoked.
     pub(crate) fn hubs_to_dial(&self) -> Vec<KnownHub> {
         let authority = self.replica.authority();
         let mut hubs = if self.is_revoked() { vec![] } else { hubs(&self.replica) };
@@ -469,9 +470,9 @@ impl Runtime {
         self.owner.read_async(move |node| node.engine.is_connected(key)).await.unwrap_or_default()
     }
 
-    /// Returns the addresses for dialling a hub, or none while there is a session with it.
+    /// Returns the addresses at which to dial the named hub, or none while a session with it exists.
     ///
-    /// If two hubs have just started, the one whose name comes first dials, and the other waits.
+    /// Right after startup, only the hub whose name sorts first dials, so that two hubs do not dial each other at once.
     async fn addresses_of(&self, name: &str) -> Vec<String> {
         let own = self.identity().display_name();
         let name = name.to_owned();

@@ -1,4 +1,4 @@
-//! Writes checkpoints, which keep the history of the site's own documents short.
+//! Checkpointing of the documents that a site writes, which bounds the length of their history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use driftless_identity::principal::Place;
 
 use super::write;
 
-/// Number of further events of a document after which a failed checkpoint is tried again.
+/// Number of further changes to a document after which a failed checkpoint is retried.
 const CHANGES_BEFORE_RETRY: u64 = 64;
 
-/// Documents that the site wrote, and whose history was not examined since.
+/// Tracks which of the site's own documents have changed and may need a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     changed: BTreeSet<Document>,
@@ -22,7 +22,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Records that a document changed.
+    /// Marks a changed document as a checkpoint candidate, if this site owns it and no retry is pending.
     pub(super) fn note(&mut self, place: &Place, document: &Document) {
         let own = document.is_site_written()
             && document.namespace() == place.namespace
@@ -39,12 +39,12 @@ impl Checkpoints {
         }
     }
 
-    /// Forgets the documents whose history is short.
+    /// Drops the candidates whose history is too short to need a checkpoint.
     pub(super) fn keep_due(&mut self, held: &Held) {
         self.changed.retain(|document| is_due(held, document));
     }
 
-    /// Writes the checkpoints that [`Self::keep_due`] has left.
+    /// Writes a checkpoint for each candidate that [`Self::keep_due`] retained.
     pub(super) async fn write_due(&mut self, backend: &dyn Backend) -> Result<(), Stopping> {
         for document in std::mem::take(&mut self.changed) {
             let name = document.clone();

@@ -13,13 +13,12 @@ use tokio::process::Command;
 
 use super::heap;
 
-/// Number of bytes that are kept of an output's end.
+/// Number of trailing bytes kept from a stream whose output is truncated.
 const TAIL_BYTES: usize = 4 << 10;
-/// Time for which output is still read after the command has ended, while background processes keep the pipes
-/// open.
+/// How long output is still read after the command exits, if background processes keep its pipes open.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// A command and its limits.
+/// A shell command to run, with its environment and its limits on time and output.
 #[derive(Debug)]
 pub(super) struct Order<'a> {
     /// The command, for `sh -c`.
@@ -40,7 +39,7 @@ pub(super) enum Keep {
     End,
 }
 
-/// Result of a command.
+/// Exit status and captured output of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finished {
     pub(super) status: ExitStatus,
@@ -49,7 +48,7 @@ pub(super) struct Finished {
     pub(super) stderr: String,
 }
 
-/// Reason why a command did not run to its end. Its process group was killed.
+/// Reason why a command did not run to completion. Its process group has been killed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     /// The command could not be started.
@@ -61,8 +60,8 @@ pub enum CommandError {
     /// The command printed too much.
     #[error("the command printed more than {0} bytes and was killed")]
     TooMuchOutput(usize),
-    /// The system reported an error about the process.
-    #[error("the command cannot be followed: {0}")]
+    /// An I/O error occurred while waiting for the process or reading its output.
+    #[error("cannot wait for the command or read its output: {0}")]
     Io(#[from] io::Error),
 }
 
@@ -76,9 +75,9 @@ pub(super) async fn run(order: Order<'_>) -> Result<Finished, CommandError> {
         .arg("-c")
         .arg(command)
         .envs(environment.iter().copied())
-        // The settings are for this process, and another Rust program with jemalloc would use them too.
+        // The jemalloc settings are meant for this process, but another Rust program would pick them up too.
         .env_remove(heap::SETTINGS)
-        // Only the node tells systemd about the state of the service.
+        // Only the node may send service notifications to systemd.
         .env_remove("NOTIFY_SOCKET")
         .stdin(stdin.map_or_else(Stdio::null, Stdio::from))
         .stdout(Stdio::piped())
@@ -131,7 +130,7 @@ async fn collect(
     if into.len() > bytes_max { Err(CommandError::TooMuchOutput(bytes_max)) } else { Ok(()) }
 }
 
-/// Reads all of a stream, and keeps its end.
+/// Reads a stream to its end, keeping only the last [`TAIL_BYTES`] bytes.
 async fn tail(stream: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) -> Result<(), CommandError> {
     let Some(mut stream) = stream else { return Ok(()) };
     let mut chunk = [0; 1_024];
@@ -145,7 +144,7 @@ async fn tail(stream: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) -> Res
     }
 }
 
-/// The processes of a command. Dropping the group kills them, unless it was disbanded.
+/// Guard that kills a command's process group when dropped, unless it was disarmed.
 struct Group(Option<Pid>);
 
 impl Group {
@@ -153,8 +152,8 @@ impl Group {
         Self(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)))
     }
 
-    /// Leaves the processes running. The caller does this right after waiting for the leader, because the
-    /// system may reuse the leader's id.
+    /// Disarms the guard, leaving the processes running. Must be called right after reaping the leader, because its
+    /// process id may be reused.
     fn disband(&mut self) {
         self.0 = None;
     }

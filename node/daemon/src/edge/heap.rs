@@ -9,12 +9,12 @@ use std::process::Command;
 
 /// Environment variable that jemalloc reads. If the user sets it, the edge keeps the user's settings.
 pub(crate) const SETTINGS: &str = "_RJEM_MALLOC_CONF";
-/// One arena, no cache for each of some twenty threads, and pages returned at once. This halves the heap of
-/// an edge with 1,000 documents. It costs a third more CPU time while the edge fetches them.
+/// jemalloc options: one arena, no thread caches (an edge has about twenty threads), and immediate return of freed
+/// pages. They halve the heap of an edge with 1,000 documents, and cost a third more CPU time during the initial fetch.
 const SMALL: &str = "narenas:1,tcache:false,dirty_decay_ms:0,background_thread:false";
 
-/// Restarts this process with a small heap, unless the settings are already there. Returns only in that case,
-/// or with an error if the system refuses. An error has changed nothing.
+/// Re-executes this process with jemalloc options for a small heap. Returns `Ok` if options are already set, or an
+/// error if `exec` fails, in which case nothing has changed.
 pub fn keep_small() -> io::Result<()> {
     if std::env::var_os(SETTINGS).is_some() {
         return Ok(());

@@ -1,9 +1,9 @@
-//! Reports the machines of the site: the node's own host, and the machines that an operator's command prints.
-//! Without a command, the Nodes of the site's cluster take the place of its output.
+//! Inventory reporting: writes a Machine for the node's own host and for each machine that the operator's inventory
+//! command prints. Without a command, the Nodes of the site's cluster are used instead.
 //!
-//! A reported Machine has the label `driftless.dev/reported-by: <node>`. The node deletes its own reported
-//! machines that the command no longer prints. It does so only if the command succeeded, and all of its
-//! output was valid. Problems become a condition of the site.
+//! Each reported Machine has the label `driftless.dev/reported-by: <node>`. The node deletes the Machines that it
+//! reported and that are no longer listed, but only if the command succeeded and its whole output was valid. Problems
+//! surface in the site's `Inventory` condition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,7 +23,7 @@ use super::inventory::machines::Printed;
 use super::status::Condition;
 use super::{read, write};
 
-/// Default interval.
+/// Default interval between two inventory scans.
 const EVERY: Duration = Duration::from_secs(60);
 /// Time limit of the command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ const WRITES_MAX: usize = 64;
 /// Label with the name of the node that reports a machine.
 const REPORTED_BY: &str = "driftless.dev/reported-by";
 
-/// Reports the site's machines, at one edge.
+/// The edge's background task that periodically reports the site's machines.
 #[derive(Debug)]
 pub struct Inventory {
     place: Place,
@@ -44,13 +44,14 @@ pub struct Inventory {
     pub(super) cluster: watch::Receiver<Heard>,
 }
 
-/// Result of one round.
+/// The machines found by one inventory scan, and how far the result can be trusted.
 struct Seen {
     /// Machines by name.
     machines: BTreeMap<String, Value>,
-    /// Whether the command succeeded, or there is none.
+    /// Whether the source (command or cluster) returned a result, or the node has no source. If not, existing Machines
+    /// are not overwritten.
     is_answered: bool,
-    /// Whether all of its output was also valid.
+    /// Whether the result lists all machines and every entry was valid, so that missing Machines may be deleted.
     is_complete: bool,
     condition: Option<Condition>,
 }
@@ -107,7 +108,7 @@ impl Inventory {
         }
     }
 
-    /// Runs one round, and writes the differences.
+    /// Scans the inventory once, writes the changed Machines and updates the `Inventory` condition.
     pub(super) async fn look(&self, backend: &dyn Backend) -> Result<(), Stopping> {
         let seen = self.see().await;
         let mut condition = seen.condition;
@@ -143,7 +144,7 @@ impl Inventory {
             (None, Some(nodes)) => {
                 self.read(json!({"kind": "List", "items": nodes}).to_string().into_bytes()).await
             }
-            // The holder of the cluster's Lease may know more about this host.
+            // The node that holds the cluster's Lease may have reported more detail about this host.
             (None, None) => {
                 return Seen { machines, is_answered: !has_cluster, is_complete: false, condition: None };
             }
@@ -156,7 +157,7 @@ impl Inventory {
         }
     }
 
-    /// Combines the host's machine with the command's. For the host itself, the command's facts win.
+    /// Merges the host's own Machine with the parsed ones. If both describe the host, the parsed one wins.
     fn seen(&self, mut machines: BTreeMap<String, Value>, printed: Printed) -> Seen {
         machines.extend(printed.machines);
         let condition = match printed.problem {
@@ -202,10 +203,10 @@ impl Inventory {
         }
     }
 
-    /// Writes the machines that changed. Tries all of them, and returns the first error.
+    /// Writes the machines that changed. Attempts all of them, and returns the first error.
     ///
-    /// With `only_new`, it leaves machines alone that were reported earlier, perhaps by a command with more
-    /// facts.
+    /// With `only_new`, existing Machines are left unchanged, since an earlier successful scan may have recorded more
+    /// detail.
     async fn put(
         &self,
         backend: &dyn Backend,
@@ -260,7 +261,7 @@ impl Inventory {
         write(backend, delete).await
     }
 
-    /// Returns `<site>.<node>`.
+    /// Returns the name of this host's Machine, `<site>.<node>`.
     fn host_name(&self) -> String {
         format!("{}.{}", self.place.site, self.place.node)
     }

@@ -1,4 +1,4 @@
-//! An edge inside another program: the daemon without its own process.
+//! An edge embedded in another program: the daemon as a library.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,14 +24,14 @@ use super::inventory::machines;
 use super::{Active, Hook, read, write};
 use crate::{Daemon, DaemonError, EdgeOptions, Extras, start_edge_with};
 
-/// A node of a site, inside the program that started it.
+/// An edge node that runs inside the calling program.
 ///
-/// It joins a fleet once, with a token. From then on, it needs only its data directory. It syncs with its
-/// hubs whenever it can reach one, and works fully without them. [`Edge::config`] keeps the active
-/// configuration. [`Edge::put_local_override`] and [`Edge::report`] are durable when they return, and reach
-/// the hubs later.
+/// It joins a fleet once, with a token, and from then on needs only its data directory. It replicates with a hub
+/// whenever one is reachable, and is fully functional without one. [`Edge::config`] watches the active configuration.
+/// Writes through [`Edge::put_local_override`] and [`Edge::report`] are locally durable when they return, and replicate
+/// to the hubs asynchronously.
 ///
-/// [`Edge::stop`] stops the edge in an orderly way. Dropping the edge stops it without notice to its peers.
+/// [`Edge::stop`] shuts the edge down gracefully. Dropping it stops it without notifying its peers.
 ///
 /// ```no_run
 /// # use driftless_daemon as driftless;
@@ -70,10 +70,10 @@ pub enum EdgeError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// The node did not start, or did not stop in an orderly way.
+    /// The node failed to start or to shut down cleanly.
     #[error(transparent)]
     Daemon(#[from] DaemonError),
-    /// The node stops.
+    /// The node is shutting down.
     #[error(transparent)]
     Stopping(#[from] Stopping),
     /// The store failed.
@@ -91,7 +91,7 @@ pub enum EdgeError {
     /// The node's API refused the request.
     #[error(transparent)]
     Api(#[from] StatusError),
-    /// The node was restored, and still has to catch up.
+    /// The node was restored from a backup, and refuses writes until it has caught up.
     #[error("{0}")]
     NotYet(&'static str),
     /// The site does not allow this local override.
@@ -99,7 +99,7 @@ pub enum EdgeError {
     Denied(Vec<Denied>),
 }
 
-/// Options of an edge. [`Edge::builder`] makes them.
+/// Builder for an embedded [`Edge`], created by [`Edge::builder`].
 #[derive(Debug, Clone)]
 pub struct EdgeBuilder {
     options: EdgeOptions,
@@ -126,7 +126,7 @@ impl EdgeBuilder {
         self
     }
 
-    /// Sets the site to join, if the token leaves it open.
+    /// Sets the site to join, if the token does not name one.
     pub fn site(mut self, site: impl Into<String>) -> Self {
         self.options.site = Some(site.into());
         self
@@ -176,13 +176,13 @@ impl EdgeBuilder {
         self
     }
 
-    /// Sets a command that tells whether the application works, and what it runs.
+    /// Sets a check command, which reports the application's health and the configuration that it actually runs.
     pub fn check(mut self, check: super::Check) -> Self {
         self.extras.check = Some(check);
         self
     }
 
-    /// Sets how much of the disk the content of releases may take.
+    /// Sets the disk space limits for the content of releases.
     pub fn content_limits(mut self, limits: driftless_content::blobs::Limits) -> Self {
         self.extras.content = limits;
         self
@@ -203,7 +203,7 @@ impl EdgeBuilder {
         let Role::Edge { namespace, site, node, .. } = daemon.runtime().identity().role.clone() else {
             unreachable!("start_edge starts edges");
         };
-        let active = daemon.runtime().active().expect("an edge has something active or nothing yet");
+        let active = daemon.runtime().active().expect("an edge always has a watch on its active configuration");
         let backend = Arc::new(daemon.runtime().clone());
         let place = Place { namespace, site, node };
         Ok(Edge { backend, place, active, daemon, store: OnceCell::new() })
@@ -221,24 +221,25 @@ impl Edge {
         }
     }
 
-    /// Returns the site and the name of this node.
+    /// Returns this node's namespace, site and node name.
     pub fn place(&self) -> &Place {
         &self.place
     }
 
-    /// Returns the active configuration, with a wake-up whenever it changes; `None` until there is one.
+    /// Returns a watch channel of the active configuration, whose value is `None` until one has been applied.
     ///
-    /// Its fields are `{site, namespace, configHash, values, apps, profiles, appliedAt}`. After a restart,
-    /// the last active configuration is there at once.
+    /// The configuration's fields are `{site, namespace, configHash, values, apps, profiles, appliedAt}`. After a
+    /// restart, the last active configuration is available immediately.
     pub fn config(&self) -> Active {
         self.active.clone()
     }
 
-    /// Returns the store in which the programs of this site keep values of their own.
+    /// Returns the embedded store in which applications at this site keep their own data.
     ///
-    /// A write is durable on this disk when it returns. It reaches the hubs later, and the other nodes of the site whose
-    /// programs call this too. The store works as long as the edge runs. The first call after joining waits until a hub
-    /// has told this node of its enrolment. Async code uses [`Store::tasks`], as the other calls block their thread.
+    /// A write is locally durable when it returns. It replicates asynchronously to the hubs, and to those nodes of the
+    /// site that have also opened the store. The store is usable as long as the edge runs. The first call after joining
+    /// waits until the node has received its enrolment from a hub. Async code should use [`Store::tasks`], because the
+    /// other methods block their thread.
     pub async fn store(&self) -> Result<Store, driftless_store::Error> {
         let Place { namespace, site, .. } = &self.place;
         let store = self.store.get_or_try_init(|| self.daemon.runtime().store(namespace, site));
@@ -323,10 +324,10 @@ impl Edge {
         Ok(status)
     }
 
-    /// Traces a change from this node: `hubs` and this site, in the format of [`driftless_api::Api::trace`].
+    /// Traces the propagation of a change to the hubs and to this site, in the format of [`driftless_api::Api::trace`].
     ///
-    /// For this node's own writes, it shows whether a hub durably holds them. For a policy, it shows whether
-    /// the site runs it.
+    /// For this node's own writes, it shows whether a hub has stored them durably. For a policy, it shows whether the
+    /// site has applied it.
     pub async fn trace(&self, change: &ChangeName) -> Result<Value, EdgeError> {
         Ok(self.daemon.api().trace(change, None, None).await?)
     }
@@ -337,7 +338,7 @@ impl Edge {
         Ok(self.backend.operate(Operation::Peers).await?)
     }
 
-    /// Says goodbye to the peers, and closes the store.
+    /// Shuts down gracefully: closes the sessions with peers, then the store.
     pub async fn stop(self) -> Result<(), EdgeError> {
         drop(self.backend);
         Ok(self.daemon.stop().await?)

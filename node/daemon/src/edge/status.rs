@@ -1,16 +1,16 @@
 //! The node's report in its site's `SiteStatus`, written whenever it changes.
 //!
-//! The report has the fields `active`, `desired`, `hook`, `conditions`, `content` and `cluster`. `active` is `{configHash,
-//! appliedAt, profiles}`, and `desired` is `{configHash, resolver}`. `hook` is `{configHash, exitCode}`, or has
-//! `outcome` if there is no exit code.
+//! The report has the fields `active`, `desired`, `hook`, `conditions`, `content` and `cluster`. `active` is
+//! `{configHash, appliedAt, profiles}`, and `desired` is `{configHash, resolver}`. `hook` is `{configHash, exitCode}`,
+//! or has `outcome` if there is no exit code.
 //!
-//! A site can have several nodes, and [`driftless_fleet::site_reports`] defines where each of them writes. A
-//! node writes only if its own report is missing or has changed, never because another node's report differs.
-//! So two nodes cannot trigger each other for ever. The other nodes remove the reports of revoked nodes.
+//! A site can have several nodes, and [`driftless_fleet::site_reports`] defines where each writes. A node writes only
+//! if its own report is missing or has changed, never because another node's differs, so two nodes cannot trigger each
+//! other endlessly. The remaining nodes remove the reports of revoked nodes.
 //!
-//! All nodes share `status.expired`: the passed ends of overrides, by name. A node adds ends when it notices
-//! them. With each write, it removes entries that are no longer the end of an override. It keeps all other
-//! fields of the document.
+//! All nodes share `status.expired`, which maps override names to expiry times that have passed. A node adds an entry
+//! when it notices an expiry, and each write removes the entries that no longer match an override's expiry time. All
+//! other fields of the document are preserved.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ use serde_json::{Map, Value, json};
 /// Maximum length of a condition's message, in characters.
 pub(super) const MESSAGE_CHARS_MAX: usize = 512;
 
-/// A condition in the format of Kubernetes.
+/// A Kubernetes-style status condition in an edge's report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
     /// Type, such as `Applied`.
@@ -42,7 +42,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Makes a condition, and cuts a long message.
+    /// Creates a condition, truncating the message to the maximum length.
     pub(super) fn new(
         kind: &'static str,
         status: &'static str,
@@ -58,7 +58,7 @@ impl Condition {
     }
 }
 
-/// Content of the node's report.
+/// What this node reports in its site's `SiteStatus`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Report {
     pub(super) active: Option<Value>,
@@ -68,14 +68,14 @@ pub(super) struct Report {
     pub(super) conditions: Vec<Condition>,
     pub(super) content: Option<Value>,
     pub(super) cluster: Option<Value>,
-    /// Expired overrides, with the end that has passed.
+    /// Expiry times that have passed, by override name.
     pub(super) expired: BTreeMap<String, String>,
-    /// Ends of overrides that no hub has recorded as passed, whether they have passed or not.
+    /// Expiry times, past or future, of the overrides that no hub has marked as expired, by override name.
     pub(super) ends: BTreeMap<String, String>,
 }
 
 impl Report {
-    /// Returns the fields of the node's own report. Unknown ones are left out.
+    /// Returns the report as JSON fields, omitting those without a value.
     fn fields(&self) -> Map<String, Value> {
         let mut desired = json!({RESOLVER: Announcement::current()});
         if let Some(hash) = &self.desired {
@@ -96,8 +96,8 @@ impl Report {
         fields.filter_map(|(field, value)| Some(((*field).to_owned(), value?))).collect()
     }
 
-    /// Returns the site's status with this node's report, based on the previous one. `others` are the site's
-    /// other nodes.
+    /// Returns the site's status `before` with this node's report merged in. `others` names the site's other valid
+    /// nodes; reports of any further node are dropped.
     fn told(&self, before: &Map<String, Value>, node: &str, others: &BTreeSet<String>) -> Map<String, Value> {
         let mut status = before.clone();
         let mut nodes = match status.remove("nodes") {
@@ -124,7 +124,7 @@ impl Report {
         status
     }
 
-    /// Removes entries of `status.expired` that are no longer the end of an override.
+    /// Removes the entries of `status.expired` that no longer match an override's expiry time.
     fn tidy(&self, status: &mut Map<String, Value>) {
         let Some(Value::Object(expired)) = status.get_mut("expired") else { return };
         expired.retain(|name, end| self.ends.get(name).is_some_and(|known| *end == **known));
@@ -134,8 +134,8 @@ impl Report {
     }
 }
 
-/// Reads this node's last `--on-change` run from the site's status. Also returns whether the application has
-/// the active configuration according to it.
+/// Reads this node's last `--on-change` outcome from the site's status, and whether that report shows the application
+/// running the active configuration.
 pub(super) fn last_hook(held: &Held, place: &Place) -> Result<(Option<Value>, bool), StoreError> {
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else {
         return Ok((None, true));
@@ -146,8 +146,8 @@ pub(super) fn last_hook(held: &Held, place: &Place) -> Result<(Option<Value>, bo
     Ok((hook, own.is_none_or(|own| own.is_taken_up())))
 }
 
-/// Returns the resource with this report, or `None` if the present one has it already. Outdated ends of
-/// overrides alone cause no write.
+/// Returns the `SiteStatus` resource updated with `report`, or `None` if it already contains the report. Stale entries
+/// in `status.expired` alone do not cause an update.
 pub(super) fn news(held: &Held, place: &Place, report: &Report) -> Result<Option<Value>, StoreError> {
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else {
         return Ok(None);
@@ -171,14 +171,14 @@ pub(super) fn news(held: &Held, place: &Place, report: &Report) -> Result<Option
     Ok(Some(resource))
 }
 
-/// Writes a report, unless the document has it already.
+/// Writes the node's report to the `SiteStatus`, unless it is unchanged.
 pub(super) fn write(held: &mut Held, place: &Place, report: &Report, now_ms: u64) -> Result<(), WriteError> {
     let Some(resource) = news(held, place, report)? else { return Ok(()) };
     let Ok(document) = Document::new(Kind::SiteStatus, &place.namespace, &place.site) else { return Ok(()) };
     held.write(Write::new(document, ChangeRequest::Put(resource), &place.by(), now_ms)).map(drop)
 }
 
-/// Records the targets of rollouts that the site took up.
+/// Records in the site's status which rollout targets the site has activated.
 pub(super) fn write_taken_up(
     held: &mut Held,
     place: &Place,

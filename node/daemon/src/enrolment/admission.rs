@@ -1,7 +1,7 @@
-//! A hub's side of enrolment: it admits nodes and renews their certificates.
+//! The hub's side of enrolment: admitting nodes and renewing their certificates.
 //!
-//! The rules are in [`driftless_identity`]. This module reads the facts for them from the replica. The hub makes each
-//! grant durable before it answers.
+//! The rules are in [`driftless_identity`]; this module supplies their inputs from the replica. Each grant is durable
+//! before the hub responds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,16 +29,17 @@ use crate::authority::{offline, revoke};
 use crate::credentials::{Credentials, join_tokens};
 use crate::owner::Node;
 
-/// Time for which a join waits at a hub that has just joined itself, and cannot write until its enrolment arrives.
+/// How long a join request waits at a newly joined hub, which cannot write until its own enrolment has replicated to
+/// it.
 const OWN_ENROLMENT_WAIT: Duration = Duration::from_secs(10);
 
-/// Answers one request on an accepted connection.
+/// Serves one join, renewal or key revocation request on an accepted connection.
 pub(crate) async fn serve(runtime: &Runtime, connection: quinn::Connection) {
     let served = timeout(ATTEMPT, answer(runtime, &connection)).await;
     match served {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::info!(%error, peer = %connection.remote_address(), "a join broke off"),
-        Err(_) => tracing::info!(peer = %connection.remote_address(), "a join took too long"),
+        Ok(Err(error)) => tracing::info!(%error, peer = %connection.remote_address(), "a join request was aborted"),
+        Err(_) => tracing::info!(peer = %connection.remote_address(), "a join request timed out"),
     }
 }
 
@@ -54,7 +55,7 @@ async fn answer(runtime: &Runtime, connection: &quinn::Connection) -> Result<(),
                 JoinReply::Granted(Box::new(grant))
             }
             Err(refused) => {
-                tracing::warn!(%refused, peer = %connection.remote_address(), "a node may not join");
+                tracing::warn!(%refused, peer = %connection.remote_address(), "a join request was refused");
                 JoinReply::Refused(refused)
             }
         },
@@ -72,7 +73,7 @@ async fn answer(runtime: &Runtime, connection: &quinn::Connection) -> Result<(),
         Err(error) => JoinReply::Refused(JoinRefused::Malformed { detail: error.to_string() }),
     };
     send.write_all(&extras.to_frame(&reply)).await?;
-    // The peer closes the connection when it has the answer. If the peer is gone, the result does not matter.
+    // The peer closes the connection once it has read the response. Errors are irrelevant if it is already gone.
     let _ = send.finish();
     let _ = send.stopped().await;
     Ok(())
@@ -96,7 +97,7 @@ impl Runtime {
         granted.await.unwrap_or_else(|stopped| Err(JoinRefused::Issue { detail: stopped.to_string() }))
     }
 
-    /// Returns once this hub's replica has the hub's own enrolment, or the node stops.
+    /// Waits until this hub's replica contains the hub's own enrolment, or the node stops.
     async fn own_enrolment(&self) {
         let mut positions = self.positions();
         let is_enrolled = |node: &Node| node.replica.authority().is_enrolled(&node.replica.author());
@@ -139,7 +140,7 @@ fn extras_for(
     Ok(extras)
 }
 
-/// Returns the addresses of a node's site.
+/// Returns the site addresses to put into an edge's API certificate; empty for a hub.
 fn addresses_of(replica: &Held, target: Option<&JoinTarget>) -> Result<BTreeSet<String>, JoinRefused> {
     let Some(JoinTarget::Member { namespace, site, .. }) = target else { return Ok(BTreeSet::new()) };
     site_addresses::certified(replica, namespace, site)
@@ -157,7 +158,7 @@ fn admit(
     if let Some(why) = own_revocation::refuses(replica).map_err(|error| failed(&error))? {
         return Err(failed(&why));
     }
-    // This hub must hold all enrolments to know which names are taken.
+    // The hub needs all enrolments to know which names are taken.
     if let Some(why) = catch_up::waits(replica).map_err(|error| failed(&error))? {
         return Err(failed(&why));
     }
@@ -177,7 +178,7 @@ fn admit(
     let region = verified.region().to_owned();
     let key = verified.node_key();
     let existing = match (&target, &record.spec().purpose) {
-        // A new key is no further machine.
+        // A key rotation does not add a machine to the site.
         (JoinTarget::Member { namespace, site, node }, TokenPurpose::Edge { labels, .. })
             if verified.former().is_none() =>
         {
@@ -199,8 +200,8 @@ fn admit(
         existing.label(replica, &hub.principal().to_string()).map_err(|error| failed(&error))?;
         extras.warning = existing.warning().inspect(|warning| tracing::warn!(%target, "{warning}"));
     }
-    // The use is counted after the enrolment is staged. So a crash in between costs the token no use. The
-    // node asks again, and the hub recognises it by its key.
+    // The token use is counted after the enrolment is staged, so a crash in between does not consume a use. The node
+    // retries, and the hub recognises it by its key.
     join_tokens::store(replica, &record).map_err(|error| failed(&error))?;
     tracing::info!(target = %grant.target, "a node joined");
     Ok((grant, extras))
@@ -236,8 +237,8 @@ fn key_of(resource: &Value) -> Option<Author> {
     resource.pointer("/spec/key")?.as_str()?.parse().ok()
 }
 
-/// Returns the enrolment of a key. Returns `None` if the key was revoked, or if its enrolment no longer
-/// counts.
+/// Returns the identity under which a key is enrolled, or `None` if it is unknown or revoked, or its enrolment was
+/// invalidated.
 fn enrolled_as(replica: &Held, key: &Author) -> Option<JoinTarget> {
     use driftless_core::authority::Enrolment::{Hub, Site};
     let authority = replica.authority();
@@ -262,7 +263,7 @@ fn enrol(replica: &mut Held, hub: &NodeIdentity, enrolment: &Enrolment) -> Resul
     }
 }
 
-/// Writes a resource that the node itself made, under the name in its metadata.
+/// Writes a resource generated by the node itself, taking kind and name from its content. Panics if they are invalid.
 pub(crate) fn put(
     replica: &mut Held,
     resource: &Value,
@@ -270,9 +271,9 @@ pub(crate) fn put(
     author: Option<Author>,
 ) -> Result<(), WriteError> {
     let text = |pointer| resource.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let kind = text("/kind").parse::<Kind>().expect("resources of our making have a kind");
+    let kind = text("/kind").parse::<Kind>().expect("generated resources have a valid kind");
     let document = Document::new(kind, text("/metadata/namespace"), text("/metadata/name"))
-        .expect("resources of our making are named well");
+        .expect("generated resources have a valid name");
     let mut write = Write::new(document, ChangeRequest::Put(resource.clone()), by, now_ms());
     write.author = author;
     replica.write(write).map(|_| ())

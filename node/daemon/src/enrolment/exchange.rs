@@ -1,6 +1,7 @@
-//! A node's side of enrolment: it trades a token or its key for certificates, over one QUIC stream.
+//! The client side of enrolment: a node exchanges a join token, or proof of its key, for certificates over one QUIC
+//! stream.
 //!
-//! The rules are in [`driftless_identity`]. This module transports the two frames.
+//! The rules are in [`driftless_identity`]; this module transports the request and response frames.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,14 +22,14 @@ use super::time;
 use crate::Runtime;
 use crate::links::dial::{self, DialError};
 
-/// Time limit for one attempt to join.
+/// Timeout of one enrolment request to one hub.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(15);
 /// Size of the largest frame with its length field, in bytes.
 pub(super) const FRAME_BYTES_MAX: usize = JOIN_FRAME_BYTES_MAX + 4;
 
 type Reply = (JoinReply, GrantExtras);
 
-/// Reason why a node did not join. Its keys stay, so that it can ask again.
+/// Reason why a node failed to join. Its keys are kept, so it can retry.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
     /// The hub refused the request.
@@ -49,11 +50,11 @@ pub enum JoinFailure {
     },
 }
 
-/// Trades a token for an identity, at the hub that made the token. It tries the token's hubs, or `hubs` if
-/// given, in order.
+/// Exchanges a join token for an identity at the hub that issued the token. Tries the addresses in `hubs` in order or,
+/// if there are none, those in the token.
 ///
-/// `name` is the node's name within its site, or the new hub's name. `site` is needed if the token leaves it
-/// open. `hosts` are the names of a new hub's API. The identity is durable when this returns.
+/// `name` is the node's name within its site, or the new hub's name. `site` is required if the token does not name one.
+/// `hosts` are the host names of a new hub's API. The identity is durable when this returns.
 pub async fn join(
     node: JoiningNode,
     token: &Token,
@@ -104,7 +105,7 @@ pub async fn join(
     }
 }
 
-/// Joins again under the node's own name, with a new key. The new identity is complete when this returns.
+/// Rotates the node's key by joining again under the same name. The new identity is complete when this returns, and
 /// [`driftless_identity::settle`] then replaces the old one.
 pub async fn join_again(
     data_dir: &Path,
@@ -120,7 +121,7 @@ pub async fn join_again(
     join(joining, token, &[], name, site, &node.hosts).await
 }
 
-/// Reason why an exchange ended early.
+/// Reason why an enrolment request or its response was not delivered.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ExchangeError {
     #[error(transparent)]
@@ -129,20 +130,20 @@ pub(super) enum ExchangeError {
         "a new hub needs the right time, and its clock says {time}, when the other hub's certificate is not valid: set the clock"
     )]
     Clock { time: String },
-    #[error("the connection cannot be tied to the request")]
+    #[error("cannot export TLS keying material to bind the request to the connection")]
     Exporter,
     #[error(transparent)]
     Identity(#[from] PeerIdentityError),
-    /// The node did not show the token to this hub, because any reader could use the token first.
+    /// The hub is not the token's issuer, so the token was not sent: whoever reads it could use it first.
     #[error("{0}")]
     OtherHub(JoinRefused),
     #[error("the hub closed the connection: {0}")]
     Connection(#[from] quinn::ConnectionError),
     #[error("sending failed: {0}")]
     Send(#[from] quinn::WriteError),
-    #[error("the hub's answer did not arrive whole: {0}")]
+    #[error("the hub's response is incomplete: {0}")]
     Receive(#[from] quinn::ReadToEndError),
-    #[error("the hub's answer is not understood: {0}")]
+    #[error("the hub's response cannot be decoded: {0}")]
     Frame(#[from] JoinFrameError),
 }
 
@@ -166,7 +167,7 @@ async fn ask(
             _ => JoinRefused::OtherHub { hub: token.hub().to_owned() },
         }));
     }
-    // A hub dates certificates, and so tells its edges the time.
+    // A hub needs a correct clock: edges take their time from the certificates that it issues.
     if token.spec().purpose == TokenPurpose::Hub && !is_valid_at(&hub, now_seconds()) {
         return Err(ExchangeError::Clock { time: rfc3339(now_ms()) });
     }
@@ -181,7 +182,7 @@ fn is_valid_at(hub: &PeerIdentity, time: u64) -> bool {
     (hub.not_before..=hub.not_after).contains(&time)
 }
 
-/// Reason why a hub did not fulfil a member's request. Nothing was changed.
+/// Reason why an enrolled node's renewal or key revocation request failed. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenewFailure {
     #[error("the hub refused: {0}")]
@@ -192,7 +193,7 @@ pub(crate) enum RenewFailure {
     Unreachable(String),
 }
 
-/// Lets the first hub that answers renew an edge's certificates.
+/// Renews an edge's certificates at the first hub in `addresses` that responds, and updates `identity`.
 pub(crate) async fn renew(
     runtime: &Runtime,
     addresses: &[String],
@@ -226,9 +227,10 @@ pub(crate) async fn renew(
     Err(RenewFailure::Unreachable(last))
 }
 
-/// Lets the first hub that can do so revoke a former key of this node. `lists` names that key's events.
+/// Requests the revocation of a former key of this node from each hub in turn, until one succeeds. `lists` names the
+/// key's events that stay valid.
 ///
-/// The `given` hubs come first. The others follow, because only the hub with the authority can revoke.
+/// The `given` hubs are tried first and then all others, because only a hub with the authority key can revoke.
 pub(crate) async fn ask_to_retire(
     runtime: &Runtime,
     former: Author,
@@ -263,8 +265,7 @@ async fn retire_at(
         let reply = async { ask_as_member(identity, address, ask).await.map(|(_, (reply, _))| reply) };
         match timeout(ATTEMPT, reply).await {
             Ok(Ok(JoinReply::Retired)) => {}
-            // Without the authority's key, a hub stores each list for offline signing, so the node sends them
-            // all.
+            // A hub without the authority key stores each list for offline signing, so keep sending the rest.
             Ok(Ok(JoinReply::Refused(refused @ JoinRefused::AuthorityNotHere { .. }))) => {
                 retired = Err(refused.into());
             }
@@ -283,7 +284,8 @@ async fn retire_at(
     retired
 }
 
-/// Sends a hub a request for which the node's key is sufficient. Returns the hub with its reply.
+/// Sends a request that is authenticated by the node's key instead of a token. Returns the hub's identity and its
+/// reply.
 async fn ask_as_member(
     identity: &NodeIdentity,
     address: &str,

@@ -1,8 +1,8 @@
-//! Revokes the keys that this node had before.
+//! Revocation of this node's former keys after a key rotation.
 //!
-//! Another key that is enrolled under the node's own name is a former key of this node. Only the node knows
-//! where the chains of that key end. So it sends their ends to a hub that holds the fleet's authority, and
-//! that hub signs the revocation. Until then, the former key is valid, and the node keeps asking.
+//! A former key is any other key enrolled under the node's name. Only the node knows where that key's chains end, so it
+//! sends their last sequence numbers to a hub with the authority key, which signs the revocation. Until then the former
+//! key stays valid, and the node keeps retrying.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use crate::Runtime;
 use crate::authority::refused::Refused;
 use crate::authority::revoke::{self, Revocation};
 
-/// First and longest pause before a hub is asked again.
+/// Initial and maximum backoff between revocation requests.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3_600));
 
 /// A former key of the node, and the events that it wrote.
 type Former = (Author, Vec<List>);
 
-/// Lets a hub revoke every former key of this node, and then ends. An edge asks the `given` hubs, if there
-/// are any.
+/// Requests the revocation of each former key of this node, retrying until none is left. The `given` hub addresses are
+/// tried first.
 pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
     let mut positions = runtime.positions();
     let mut pause = PAUSE.0;
@@ -36,19 +36,20 @@ pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
             Ok(Some(former)) => former,
             // This node has not received its enrolment yet.
             Ok(None) if positions.changed().await.is_ok() => continue,
-            // A store that fails stops the node.
+            // A store failure stops the node anyway.
             Ok(None) | Err(_) => return,
         };
         let Some((key, lists)) = former.into_iter().next() else { return };
         match runtime.retire_own(key, lists, &given).await {
             Ok(()) => {
-                tracing::warn!(%key, "this node's former key is revoked; what it wrote stands");
+                tracing::warn!(%key, "this node's former key is revoked; its earlier writes stay valid");
                 pause = PAUSE.0;
             }
             Err(why) => {
                 tracing::warn!(
                     %key, %why,
-                    "this node's former key still counts, and only a hub with the fleet's authority can revoke it; trying again"
+                    "this node's former key is still valid, and only a hub with the fleet's authority can \
+                     revoke it; trying again"
                 );
                 sleep(pause).await;
                 pause = (pause * 2).min(PAUSE.1);
@@ -57,8 +58,8 @@ pub(crate) async fn retire_former_keys(runtime: Runtime, given: Vec<String>) {
     }
 }
 
-/// Returns the valid former keys of this node, with their events. Returns `None` while the node does not know
-/// its enrolment, or may lack events of its own.
+/// Returns this node's unrevoked former keys with their events, or `None` while the node has not received its enrolment
+/// or may be missing some of its own events.
 fn former_keys(replica: &Held) -> Result<Option<Vec<Former>>, StoreError> {
     let own = replica.author();
     let authority = replica.authority();
@@ -66,7 +67,7 @@ fn former_keys(replica: &Held) -> Result<Option<Vec<Former>>, StoreError> {
     if names.is_empty() || catch_up::waits(replica)?.is_some() {
         return Ok(None);
     }
-    // If the fleet's documents show another key, that key is the node's next one, not a former one.
+    // If the fleet's documents name another key for this node, that key is a successor and must not be revoked.
     if !names.iter().any(|name| revoke::holder(replica, name) == Some(own)) {
         return Ok(Some(vec![]));
     }
@@ -75,8 +76,8 @@ fn former_keys(replica: &Held) -> Result<Option<Vec<Former>>, StoreError> {
     Ok(Some(former.map(|key| (key, replica.written_by(&key).lists())).collect()))
 }
 
-/// Returns the name under which both keys were enrolled, if the fleet's documents show the new one. So the
-/// holder of the former key cannot revoke the new one.
+/// Returns the name under which both keys are enrolled, provided that `node_key` is its current key. This prevents the
+/// holder of the former key from revoking the new one.
 fn shared_name(replica: &Held, node_key: &Author, former: &Author) -> Option<Enrolment> {
     let authority = replica.authority();
     let mut names = authority.counted(node_key).filter(|_| !authority.is_revoked(node_key));
@@ -98,7 +99,7 @@ impl Runtime {
         exchange::ask_to_retire(self, former, &lists, given).await.map_err(|failure| failure.to_string())
     }
 
-    /// Revokes the former key of another node, which proves that it has the new one.
+    /// Revokes another node's former key, after verifying that the requester has the new key.
     pub(crate) async fn retire_for(
         &self,
         request: RetireRequest,
@@ -125,8 +126,8 @@ impl Runtime {
                 return Ok(());
             }
             for part in lists.iter_mut().filter_map(|list| list.part.as_mut()) {
-                // A site's node writes in one scope, so it needs only one part. Incomplete parts would stay
-                // in the fleet's documents for ever.
+                // An edge writes to one scope, so its list never needs several parts. Accepting parts could leave
+                // incomplete ones in the fleet's documents for ever.
                 if matches!(name, Enrolment::Site { .. }) {
                     let detail =
                         "the former key has too many chains: revoke it with `driftless revoke --key`";

@@ -23,19 +23,19 @@ use crate::options::api_url;
 
 /// Interval at which the certificates are checked.
 const LOOK: Duration = Duration::from_secs(60);
-/// Pause after an attempt. An edge that finds a hub again ends it early.
+/// Delay after a renewal attempt. After a failure, reconnecting to a hub ends it early.
 const AGAIN: Duration = Duration::from_secs(3_600);
 
-/// Shortest time between two looks at the addresses of the site.
+/// Minimum interval between two checks of the site's addresses.
 const ADDRESSES_LOOK: Duration = Duration::from_secs(2);
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// The state of a node's renewals.
+/// State shared by the tasks that renew a node's certificates.
 #[derive(Debug)]
 pub(crate) struct Renewals {
     pub(crate) data_dir: PathBuf,
-    /// Whether an edge lacks what a renewal brings: the time, or its API-only certificate.
+    /// Whether an edge needs an early renewal, to learn the correct time or to get its API-only certificate.
     is_wanted: AtomicBool,
     /// Lock that a task holds while it replaces the certificates.
     turn: Mutex<()>,
@@ -47,7 +47,8 @@ impl Renewals {
     }
 }
 
-/// Renews this node's certificates whenever that is due. An edge asks the `given` hubs, if there are any.
+/// Runs the loop that renews this node's certificates when they are due. An edge uses the `given` hub addresses, if
+/// any.
 pub(crate) async fn keep_certificates(runtime: Runtime, given: Vec<String>) {
     let mut is_linked = runtime.time().is_linked.subscribe();
     loop {
@@ -66,7 +67,7 @@ pub(crate) async fn keep_certificates(runtime: Runtime, given: Vec<String>) {
     }
 }
 
-/// Renews an edge's certificates whenever the addresses of its site differ from those that they name.
+/// Renews an edge's certificates whenever its site's addresses differ from those in its API-only certificate.
 pub(crate) async fn follow_addresses(runtime: Runtime, given: Vec<String>) {
     let Some(site) = runtime.local().site.clone() else { return };
     let mut positions = runtime.positions();
@@ -77,11 +78,11 @@ pub(crate) async fn follow_addresses(runtime: Runtime, given: Vec<String>) {
         let (namespace, name) = site.clone();
         let wanted =
             runtime.owner.read_async(move |node| site_addresses::certified(&node.replica, &namespace, &name));
-        // The owner reports a failing store.
+        // The writer thread reports store failures.
         let Ok(Ok(wanted)) = wanted.await else { return };
         let is_due = tried.as_ref().is_none_or(|(last, again)| *last != wanted || Instant::now() >= *again);
         if wanted != named && is_due && *runtime.time().is_linked.borrow() {
-            // A hub may not have heard of the addresses yet, or be of an older build.
+            // The hub may not have replicated the addresses yet, or may run an older release.
             let is_repeated = tried.as_ref().is_some_and(|(last, _)| *last == wanted);
             renew(&runtime, &runtime.uplink_addresses(&given).await).await;
             named = named_addresses(&runtime);
@@ -100,10 +101,10 @@ fn named_addresses(runtime: &Runtime) -> BTreeSet<String> {
     api.ok().flatten().map(|api| api.addresses()).unwrap_or_default()
 }
 
-/// Returns a hub's identity whose certificate names the hub's current hosts.
+/// Reissues a hub's certificate if it does not cover all of `hosts`, and returns the resulting identity.
 ///
-/// If the clock is earlier than the certificate's start, as on a machine without a battery, the old
-/// certificate stays.
+/// The old certificate is kept if the clock is before its start of validity, as on a machine without a real-time clock
+/// battery.
 pub(crate) fn with_hosts(
     mut identity: NodeIdentity,
     hosts: &[String],
@@ -123,14 +124,15 @@ pub(crate) fn with_hosts(
     }
     identity.renew_hub(hosts, now)?;
     match identity.save(data_dir) {
-        Ok(()) => tracing::info!(?hosts, "the certificate names other hosts"),
-        // The certificate is valid for this run, and the next start makes another.
-        Err(error) => tracing::warn!(%error, "the certificate for other hosts was not kept"),
+        Ok(()) => tracing::info!(?hosts, "certificate reissued for new host names"),
+        // The certificate is usable until the node stops, and the next start reissues it.
+        Err(error) => tracing::warn!(%error, "cannot save the reissued certificate"),
     }
     Ok(identity)
 }
 
-/// Renews the certificates, an edge's at the first of these hubs that answers. Returns whether it has.
+/// Renews the node's certificates and returns whether it succeeded. A hub signs its own; an edge asks the first hub in
+/// `addresses` that responds.
 pub(crate) async fn renew(runtime: &Runtime, addresses: &[String]) -> bool {
     let renewed = replace_certificates(runtime, addresses).await;
     match &renewed {
@@ -174,7 +176,8 @@ async fn replace_certificates(runtime: &Runtime, addresses: &[String]) -> Result
 }
 
 impl Runtime {
-    /// Returns whether less than a third of the certificates' lifetime is left, or the node needs others sooner.
+    /// Returns whether less than a third of the certificates' lifetime is left, an early renewal is needed, or peers
+    /// reject a certificate.
     pub(crate) fn is_renewal_due(&self) -> bool {
         let identity = self.identity();
         identity.needs_renewal(now_seconds())

@@ -1,6 +1,7 @@
-//! A token for a site that exists: a further machine joins it, on purpose or by a mistake in a name.
+//! Handling of a join token for a site that already exists, whether a further machine is intended or the name is a
+//! mistake.
 //!
-//! The hub warns when it makes the token, and again when the machine joins. The machine logs the same words.
+//! The hub warns when it creates the token and again when the machine joins, and the machine logs the same warning.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +14,22 @@ use driftless_fleet::clock::now_ms;
 use driftless_fleet::held::Held;
 use serde_json::json;
 
-/// Number of machines and labels that a warning names.
+/// Maximum number of machines, and of labels, that a warning lists.
 const NAMED_MAX: usize = 8;
 
-/// What a machine with a token meets at a site.
+/// An existing site that a join token targets: its other machines, and the labels that the token would change.
 #[derive(Debug)]
 pub(crate) struct Existing {
     site: Document,
     /// The site's other machines.
     nodes: Vec<String>,
-    /// The token's labels that the site lacks, with its present values.
+    /// Labels that the token would change, as key to (token's value, current value).
     labels: BTreeMap<String, (String, Option<String>)>,
 }
 
 impl Existing {
-    /// Looks at a site. `own` is the machine's name, if it is known.
+    /// Reads the site from the replica, or returns `None` if it does not exist. `own` is the joining machine's name, if
+    /// known.
     pub(crate) fn at(
         replica: &Held,
         (namespace, name, own): (&str, &str, Option<&str>),
@@ -52,7 +54,7 @@ impl Existing {
         Ok(Some(Self { site, nodes, labels }))
     }
 
-    /// Returns a warning, unless the site only waits for its first machine.
+    /// Returns a warning if the site already has other machines or the token would change its labels.
     pub(crate) fn warning(&self) -> Option<String> {
         let label = |(key, (value, present)): (&String, &(String, Option<String>))| match present {
             Some(present) => format!("{key}={value} (in place of {present})"),
@@ -71,7 +73,7 @@ impl Existing {
         (!self.nodes.is_empty() || !labels.is_empty()).then_some(warning)
     }
 
-    /// Gives the site the token's labels.
+    /// Writes the token's labels to the site.
     pub(crate) fn label(&self, replica: &mut Held, by: &str) -> Result<(), WriteError> {
         if self.labels.is_empty() {
             return Ok(());

@@ -1,6 +1,7 @@
-//! What an edge knows of time: when its site last heard a hub, and how wrong its machine's clock is.
+//! An edge's persistent time state: when its site last had contact with a hub, and the offset of its system clock.
 //!
-//! Each new certificate tells the time. The edge keeps both facts in `clock.json`, since it may restart without a hub.
+//! The edge learns the correct time from each newly issued certificate. Both facts are saved in `clock.json`, because
+//! it may restart while no hub is reachable.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,17 +16,18 @@ use tokio::sync::{Mutex, watch};
 use crate::Runtime;
 
 const FILE: &str = "clock.json";
-/// Seconds between two writes of the file while its content changes.
+/// Minimum interval in seconds between periodic writes of `clock.json`.
 const KEPT_EVERY: u64 = 3_600;
-/// The same after the loss of a link, which may come and go.
+/// Minimum age in seconds of `clock.json` for it to be rewritten when the uplink is lost; limits writes on a flapping
+/// link.
 const KEPT_AFTER_LOSS: u64 = 60;
 
-/// The content of the file, in Unix seconds.
+/// The content of `clock.json`. All times are in Unix seconds.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Kept {
     hub_heard: u64,
-    /// The time of writing by the node's clock, and by the machine's.
+    /// When the record was written, by the node's corrected clock. `machine` is the same instant by the system clock.
     time: u64,
     machine: u64,
 }
@@ -39,12 +41,13 @@ impl Kept {
         self.time.abs_diff(self.machine) > TOLERANCE_MS / 2_000
     }
 
-    /// Returns the best guess of the time at a start, from the machine's clock and the node's certificate.
+    /// Estimates the current time at startup from this record, the system clock and the dates of the node's
+    /// certificate.
     fn time_at(self, machine: u64, (not_before, issued_at): (u64, u64)) -> u64 {
         if self.is_corrected() && machine.abs_diff(self.machine) < machine.abs_diff(self.time) {
             self.time.saturating_add(machine.saturating_sub(self.machine))
         } else if machine < not_before {
-            // The machine has no battery.
+            // The system clock was reset, as on a machine without a real-time clock battery.
             self.time.max(issued_at)
         } else {
             machine
@@ -52,20 +55,20 @@ impl Kept {
     }
 }
 
-/// A node's knowledge of time. A hub follows its machine's clock.
+/// A node's clock for certificate validation, and its record of hub contact. A hub always trusts its system clock.
 #[derive(Debug)]
 pub(crate) struct Time {
     pub(crate) clock: TlsClock,
-    /// Whether the site hears a hub.
+    /// Whether any node of the site has an uplink to a hub.
     pub(crate) is_linked: watch::Sender<bool>,
-    /// Whether the node has started with a guess.
+    /// Whether the node started with an estimated time because its system clock seemed wrong.
     pub(crate) is_guessed: bool,
     kept: Mutex<Kept>,
     path: PathBuf,
 }
 
 impl Time {
-    /// Reads the file, and corrects the time of this process by it.
+    /// Loads `clock.json` at an edge, and corrects this process's clock if the system clock seems wrong.
     pub(crate) fn at_start(data_dir: &Path, identity: &NodeIdentity) -> Self {
         let (path, clock) = (data_dir.join(FILE), TlsClock::new(now_seconds));
         let (mut kept, mut is_guessed) = (None, false);
@@ -74,7 +77,7 @@ impl Time {
             let now = Kept::now(0);
             let time =
                 kept.unwrap_or_default().time_at(now.machine, (identity.not_before, identity.issued_at()));
-            // A node that has just joined was told the time.
+            // A node that has just joined already has the time from its new certificate.
             is_guessed = time != now.machine && !now.is_corrected();
             if is_guessed {
                 correct(time);
@@ -85,14 +88,14 @@ impl Time {
         Self { clock, is_linked: watch::Sender::new(false), is_guessed, kept, path }
     }
 
-    /// Writes the file.
+    /// Saves the current time state to `clock.json`. A failure is only logged.
     pub(crate) async fn keep(&self) {
         let mut kept = self.kept.lock().await;
         *kept = Kept::now(self.clock.hub_heard().unwrap_or(0));
         let (path, text) = (self.path.clone(), json!(*kept).to_string());
         let written = tokio::task::spawn_blocking(move || files::write_private(&path, text.as_bytes())).await;
         if let Err(error) = written.map_err(io::Error::other).and_then(|written| written) {
-            tracing::warn!(path = %self.path.display(), %error, "the time of the last contact with a hub was not kept");
+            tracing::warn!(path = %self.path.display(), %error, "cannot save the time of the last contact with a hub");
         }
     }
 }
@@ -108,14 +111,14 @@ fn read(path: &Path) -> Option<Kept> {
     }
 }
 
-/// Takes a time in Unix seconds for this process.
+/// Corrects this process's clock to `time` (Unix seconds), and warns if the system clock is wrong.
 pub(crate) fn correct(time: u64) {
     if clock::correct(time.saturating_mul(1_000)) {
         let (machine, time) = (rfc3339(machine_ms()), rfc3339(now_ms()));
         tracing::warn!(
             machine,
             time,
-            "the machine's clock is wrong; the node keeps the difference until it is set"
+            "the machine's clock is wrong; the node compensates for the offset until the clock is set"
         );
     }
 }
@@ -131,13 +134,14 @@ pub(crate) fn condition() -> Option<Value> {
 }
 
 impl Runtime {
-    /// Notes whether an edge's site hears a hub. The node calls this each second.
+    /// Records whether the edge's site has an uplink, and saves `clock.json` when due. Called once per second.
     pub(crate) async fn note_link(&self, is_linked: bool) {
         let time = self.time();
         let was_linked = *time.is_linked.borrow();
         time.is_linked.send_if_modified(|known| std::mem::replace(known, is_linked) != is_linked);
         if is_linked {
-            // A node may hear a hub through another node of its site. It keeps its own people until it has renewed.
+            // The uplink may belong to another node of the site. Capping the time keeps this node's own users'
+            // certificates acceptable until it has renewed.
             time.clock.set_hub_heard(now_seconds().min(self.identity().not_after));
         }
         let (kept, now) = (*time.kept.lock().await, Kept::now(0));

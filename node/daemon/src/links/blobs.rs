@@ -1,6 +1,6 @@
-//! The streams of blobs on a link: one in each direction, beside the session's stream and below it in priority.
+//! Blob transfer on a link: one QUIC stream per direction, at a lower priority than the session's stream.
 //!
-//! Two hubs have a further one in each direction, over which they copy their repositories.
+//! Two hubs use one more stream per direction to replicate their registry repositories.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,17 +20,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::Runtime;
 
-/// Most nodes of sites that fetch at a time. Each may take 300 KiB of memory. Others come back later.
+/// Maximum number of edges that fetch blobs concurrently, each costing up to 300 KiB of memory. Others are refused and
+/// retry later.
 const SITES_SERVED_MAX: usize = 1_024;
 
-/// Pause after another hub has ended the copying of repositories. A hub of an older build always does.
+/// Delay before retrying after another hub closes the repository replication stream, as older releases always do.
 const FOLLOW_AGAIN: Duration = Duration::from_secs(60);
 
 /// Longest wait for the replica to catch up with another hub, before this hub copies that hub's content anyway.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Both directions of a stream.
+/// A bidirectional QUIC stream for blob transfer.
 pub(crate) type Stream = Join<RecvStream, SendStream>;
 
 /// The links of a node that carry blobs.
@@ -39,7 +40,7 @@ pub(crate) struct BlobLinks {
     /// The links over which this node may fetch. A hub fetches from no site.
     pub(crate) sources: watch::Sender<BTreeMap<SessionId, Link>>,
     places: Semaphore,
-    /// How far this hub has copied the repositories of each other hub.
+    /// Replication position in each other hub's feed of repository changes.
     followed: Mutex<BTreeMap<PeerKind, Position>>,
     rate_limit: Option<NonZeroU64>,
 }
@@ -51,10 +52,10 @@ pub(crate) struct Link {
     pub(crate) connection: Connection,
 }
 
-/// A link among the sources, until this value is dropped.
+/// Guard that keeps a link registered as a blob source until it is dropped.
 struct Listed<'a>(&'a BlobLinks, SessionId);
 
-/// The peer of a link, as a client of this node.
+/// The peer of a link in its role as a blob client, with its rate limit.
 struct Served<'a>(&'a Link, Option<NonZeroU64>);
 
 impl BlobLinks {
@@ -76,13 +77,13 @@ impl<'a> Listed<'a> {
 }
 
 impl Link {
-    /// Opens a stream to fetch over.
+    /// Opens a lowest-priority stream for fetching from the peer.
     pub(crate) async fn open(&self) -> Result<Stream, ConnectionError> {
         self.connection.open_bi().await.map(lowest)
     }
 }
 
-/// Serves blobs on a link from the moment at which the peer's greeting offers them. The session drops this future.
+/// Runs blob transfer on a link once the peer's handshake has offered it. Never returns; the session cancels it.
 pub(super) async fn carry(
     runtime: &Runtime,
     session: SessionId,
@@ -132,7 +133,7 @@ async fn between_hubs(runtime: &Runtime, session: SessionId, link: &Link) {
         let Ok(run) = runtime.owner.read_async(|node| node.replica.boot().0).await else { return };
         let mut next = for_changes.recv().await;
         while let Some(stream) = next.take() {
-            // A follower that opens another stream has given this one up.
+            // A follower that opens a new stream has abandoned the old one.
             next = tokio::select! {
                 newer = for_changes.recv() => newer,
                 ended = copying::serve(&runtime.content().repositories, run, stream) => {
@@ -165,7 +166,7 @@ async fn learn_quotas(runtime: &Runtime, session: SessionId, link: &Link) {
     while Instant::now() < deadline {
         let poll =
             runtime.owner.read_async(move |node| node.engine.has_caught_up_with(session, &node.replica));
-        // The owner reports why it stops.
+        // The writer thread logs why it stopped.
         let Ok(has_caught_up) = poll.await else { return };
         polls_caught_up = if has_caught_up { polls_caught_up + 1 } else { 0 };
         if polls_caught_up == 2 {
@@ -194,7 +195,8 @@ async fn follow(runtime: &Runtime, link: &Link) {
     }
 }
 
-/// A position in the changes of another hub. The next link goes on from there once this value is dropped.
+/// Guard for the position in another hub's feed of repository changes. Saves it on drop, so that the next link resumes
+/// there.
 struct Following<'a> {
     links: &'a BlobLinks,
     peer: &'a PeerKind,
@@ -245,7 +247,7 @@ fn lowest((send, receive): (SendStream, RecvStream)) -> Stream {
 
 impl Client for Served<'_> {
     fn may_hold(&self, namespace: &str) -> bool {
-        // A peer may hold the catalog of a namespace whole or not at all, like its profiles.
+        // A peer may replicate a namespace's catalog exactly if it may replicate the namespace's profiles.
         self.0.peer.may_hold(&Scope::profiles(namespace))
     }
 

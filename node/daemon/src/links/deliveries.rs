@@ -1,8 +1,8 @@
-//! Collects the deliveries of events from all reachable hubs.
+//! Scatter-gather queries that ask all reachable hubs which nodes have received given events.
 //!
-//! Each hub knows its own peers. The node combines its own deliveries with the other hubs' answers, and names
-//! the hubs that do not answer. A state that only such a hub knows is unknown, never done. The API judges the
-//! effect of delivered events at sites.
+//! Each hub knows only its own peers, so this node merges its own knowledge with the other hubs' responses and lists
+//! the hubs that did not respond. What only such a hub could know is reported as unknown, never as delivered. The API
+//! evaluates the effect of delivered events at sites.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use tokio::time::timeout;
 
 use crate::owner::Node;
 
-/// Time limit for a hub's answer.
+/// Timeout for a hub's response to one query.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// Maximum number of pages that one hub is asked for. They hold every site that a hub is designed for.
+/// Maximum number of result pages requested from one hub; enough for the number of sites that a hub is designed for.
 const PAGES_MAX: usize = 20;
 
-/// Reason why no hub was asked.
+/// Local failure that prevented a delivery query.
 #[derive(Debug, thiserror::Error)]
 pub enum ConvergenceError {
-    /// The node stops.
+    /// The node is shutting down.
     #[error(transparent)]
     Stopped(#[from] Stopped),
     /// The store failed.
@@ -32,7 +32,7 @@ pub enum ConvergenceError {
     Store(#[from] StoreError),
 }
 
-/// Returns the deliveries of one event to the other hubs, and to the nodes of one site or of all.
+/// Returns the delivery state of one event at the other hubs, and at the nodes of `site` (or of all sites).
 pub(crate) async fn deliveries(
     owner: &Handle<Node>,
     own: HubName,
@@ -54,7 +54,7 @@ pub(crate) async fn deliveries(
     Ok(Deliveries { holds, hubs, sites: sites.await? })
 }
 
-/// Returns which sites hold which events, as each hub reports.
+/// Returns each hub's report of which sites have stored which of the given events.
 pub(crate) async fn reach(
     owner: &Handle<Node>,
     own: HubName,
@@ -68,7 +68,7 @@ pub(crate) async fn reach(
     .await
 }
 
-/// Asks this node and every other hub of the fleet, in parallel.
+/// Runs a query on this node and, in parallel, on every other hub of the fleet.
 async fn ask_all<T: Send + 'static>(
     owner: &Handle<Node>,
     own: HubName,
@@ -136,8 +136,7 @@ async fn ask_hub<T>(
     Ok(found)
 }
 
-/// Returns the other hubs of the fleet, each with a session or the reason why there is none. An edge asks no
-/// other hub.
+/// Returns the other hubs of the fleet, each with its session or the reason why it has none. Empty at an edge.
 fn other_hubs(node: &Node, own: &str) -> Vec<(HubName, Result<SessionId, Silence>)> {
     if !node.engine.is_hub() {
         return vec![];

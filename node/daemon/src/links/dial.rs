@@ -69,7 +69,7 @@ pub(crate) fn client_endpoint() -> Result<quinn::Endpoint, DialError> {
     Ok(endpoint?)
 }
 
-/// Connects to `host:port`, and tries each address of the name.
+/// Connects to `host:port`, trying each resolved address in turn.
 pub(crate) async fn dial(
     endpoint: &quinn::Endpoint,
     address: &str,

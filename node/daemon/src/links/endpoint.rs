@@ -11,16 +11,16 @@ use quinn::{Connecting, ConnectionError, Incoming};
 
 use crate::DaemonError;
 
-/// Size of a hub's receive buffer. All edges answer a change at once, and Linux holds about 200 packets by default.
-/// It grants up to `net.core.rmem_max`.
+/// Size of a hub's UDP receive buffer. All edges acknowledge a change at once, and Linux buffers only about 200 packets
+/// by default. The kernel caps the size at `net.core.rmem_max`.
 const RECEIVE_BYTES: usize = 4 << 20;
 
-/// Number of connections from which on further ones send each datagram by itself.
+/// Number of open connections above which new ones do without UDP segmentation offload (GSO).
 ///
-/// A connection that gives the kernel ten datagrams at once sends bulk three times as fast. It keeps 14 KB for that.
+/// Passing ten datagrams per system call triples bulk throughput, but costs 14 KB of memory per connection.
 const SEGMENTING_MAX: usize = 1_024;
 
-/// The configurations for accepting connections, with the node's current certificates.
+/// QUIC server configurations with the node's current certificates, with and without segmentation offload.
 #[derive(Debug, Clone)]
 pub(crate) struct Accepting {
     pub(crate) usual: quinn::ServerConfig,
@@ -42,7 +42,7 @@ impl Accepting {
         Ok(Self { usual, crowded: Arc::new(crowded) })
     }
 
-    /// Begins the handshake of a connection, beside so many open ones.
+    /// Starts the handshake of an incoming connection, choosing the configuration by the number of `open` connections.
     pub(crate) fn accept(&self, incoming: Incoming, open: usize) -> Result<Connecting, ConnectionError> {
         if open < SEGMENTING_MAX {
             incoming.accept()
@@ -52,7 +52,7 @@ impl Accepting {
     }
 }
 
-/// Opens the endpoint of this run of a node. It ends connections that an earlier run left behind.
+/// Opens the node's QUIC endpoint. It resets connections that peers still have from before a restart.
 pub(crate) fn open(
     identity: &NodeIdentity,
     boot: Boot,
@@ -67,7 +67,7 @@ pub(crate) fn open(
     if identity.is_hub()
         && let Err(error) = enlarge()
     {
-        tracing::warn!(%error, "the receive buffer stays small, so many edges at once may lose packets");
+        tracing::warn!(%error, "cannot enlarge the UDP receive buffer; bursts from many edges may lose packets");
     }
     let keys = quic::endpoint_config(&identity.key.signing_key().to_bytes(), boot.0);
     quinn::Endpoint::new(keys, Some(accepting.usual.clone()), socket, Arc::new(quinn::TokioRuntime))

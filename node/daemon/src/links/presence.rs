@@ -1,7 +1,7 @@
-//! Presence of sites and hubs, read from the engine once a second and cached.
+//! Presence of sites and hubs (connected, last seen, in sync), polled from the sync engine once a second and cached.
 //!
-//! The engine measures ages by its own clock, and this module converts them to wall-clock times. For the
-//! engine, a peer is connected until its session ends. The transport knows when it last heard that peer: see
+//! The engine uses its own monotonic clock, which this module converts to wall-clock time. To the engine a peer is
+//! connected until its session ends, while the transport knows when the peer was last seen: see
 //! [`Pulse`](driftless_sync::quic::Pulse).
 
 use std::collections::BTreeMap;
@@ -19,25 +19,25 @@ use crate::owner::Node;
 
 /// Interval at which presence is read from the engine.
 const LOOK: Duration = Duration::from_secs(1);
-/// Minimum time between two readings that requests cause.
+/// Minimum interval between two refreshes triggered by API requests.
 const LOOK_AGAIN: Duration = Duration::from_millis(40);
 
-/// Presence at the last reading.
+/// A snapshot of the presence of all sites and hubs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Presences {
     known: proto::Presence,
-    /// Durable log position at that time.
+    /// Durable log position when the snapshot was taken.
     position: u64,
-    /// Time of the reading, by the engine's clock; the next field has the wall-clock time.
+    /// Time of the snapshot by the engine's clock; `wall_ms` is the same instant in wall-clock time.
     engine_ms: u64,
     wall_ms: u64,
     /// Sites that have or had a session with this node.
     links: BTreeMap<Scope, Link>,
-    /// What other hubs reported of their sites, by the name of the hub.
+    /// Replication lag of sites as reported by other hubs, by hub name.
     lags: BTreeMap<String, Arc<SiteLag>>,
-    /// Times at which connected hubs were last heard, in milliseconds since 1970.
+    /// Last-seen time of each connected hub, in Unix milliseconds.
     hubs: BTreeMap<Author, u64>,
-    /// Time at which this node, or another one of its site, last heard a hub, in milliseconds since 1970.
+    /// Time at which any node of this site last had contact with a hub, in Unix milliseconds.
     pub(crate) hub_ms: Option<u64>,
 }
 
@@ -48,7 +48,7 @@ struct Link {
     why: Option<String>,
     cut_by_operator: bool,
     since_ms: u64,
-    /// Time at which a connected site was last heard, in milliseconds since 1970.
+    /// Last-seen time of the site while it is connected, in Unix milliseconds.
     heard_ms: Option<u64>,
 }
 
@@ -66,8 +66,8 @@ pub(crate) async fn watch(runtime: Runtime) {
 }
 
 impl Runtime {
-    /// Reads presence again if there was a commit since the last reading. A site that was in sync may not be
-    /// any more.
+    /// Refreshes the presence snapshot if there has been a commit since it was taken, because sites may no longer be in
+    /// sync.
     pub(crate) async fn look_again(&self) {
         let position = *self.positions().borrow();
         let _turn = self.turn_to_look().await;
@@ -160,15 +160,14 @@ impl Presences {
         }
     }
 
-    /// Returns when this node last heard another hub, in milliseconds since 1970, and whether there is a
-    /// session with it.
+    /// Returns when another hub was last seen (Unix milliseconds), and whether a session with it is open.
     pub(crate) fn hub(&self, key: Author) -> Option<(u64, bool)> {
         let (_, hub) = self.known.hubs().find(|(id, _)| **id == PeerId(key))?;
         let heard_ms = self.hubs.get(&key).copied().unwrap_or_else(|| self.wall(hub.lease));
         Some((heard_ms, hub.lease.is_connected()))
     }
 
-    /// Returns when the holder of a lease was last heard, in milliseconds since 1970.
+    /// Returns when the holder of a lease was last seen, in Unix milliseconds.
     pub(crate) fn wall(&self, lease: Lease) -> u64 {
         match lease {
             Lease::Connected => now_ms(),
@@ -181,7 +180,7 @@ impl Presences {
     }
 }
 
-/// Returns in one sentence why a peer is not known to hold everything.
+/// Returns a one-sentence reason why a peer is not known to be in sync, or `None` if it is.
 pub(crate) fn why_not_synced(peer: &PeerStatus) -> Option<String> {
     match &peer.state {
         PeerState::InSync if peer.lag_events == 0 => None,

@@ -1,8 +1,7 @@
-//! Notices, by which a node learns that its key was revoked, although it gets no session any more.
+//! Revocation notices, which prove to a node that its key was revoked even though peers refuse it a session.
 //!
-//! A node that refuses such a peer shows it the revocation, signed by the fleet's authority, and nothing
-//! else. It uses a separate stream of the connection, which it then closes. Nodes of the first release do not
-//! accept this stream, and learn only the reason.
+//! The refusing node sends only the revocation, signed by the fleet's authority, on a separate stream, and then closes
+//! the connection. Nodes of the first release do not accept this stream, and learn only the close reason.
 //!
 //! ```text
 //! notice = length of a record, 4 bytes big-endian | record | …
@@ -19,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::Runtime;
 
-/// Maximum length of a notice, in bytes. The revocation of a hub that wrote at 10,000 sites takes a tenth.
+/// Maximum size of a notice in bytes. The revocation of a hub that wrote to 10,000 sites needs a tenth of this.
 const NOTICE_BYTES_MAX: usize = 8 << 20;
 /// Time limit for sending a notice; nodes of earlier versions never accept one.
 const WITHIN: Duration = Duration::from_secs(3);
@@ -28,8 +27,8 @@ const AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// Maximum number of keys with a recent notice.
 const REMEMBERED_MAX: usize = 1_024;
 
-/// Keys that received a notice, and the time. Under this node's own key, it is the time at which it last
-/// asked for one.
+/// Rate limiter for revocation notices: when each key last received one. The entry for this node's own key is when it
+/// last requested one.
 #[derive(Debug, Default)]
 pub(crate) struct Notices(Mutex<BTreeMap<Author, Instant>>);
 
@@ -46,14 +45,14 @@ impl Notices {
     }
 }
 
-/// Shows a refused peer the revocation of its key, if that is the reason.
+/// Sends a refused peer the signed revocation of its key, if it was refused as revoked or decommissioned.
 pub(crate) async fn give(runtime: &Runtime, connection: &quinn::Connection, key: Author, why: &Reason) {
     if !matches!(why, Reason::Revoked | Reason::Decommissioned) || !runtime.notices().is_due(&key) {
         return;
     }
     let proof = runtime.owner.read_async(move |node| node.replica.proof_of_revocation(&key)).await;
     let records = match proof {
-        // The key was revoked together with its site, and there is no further record to show.
+        // The key was revoked together with its site, so there is no separate record to send.
         Ok(Ok(records)) if records.is_empty() => return,
         Ok(Ok(records)) => records,
         Ok(Err(error)) => {
@@ -79,15 +78,15 @@ pub(crate) async fn give(runtime: &Runtime, connection: &quinn::Connection, key:
     }
 }
 
-/// Dials at once after a peer said that this node's key was revoked. With the next refusal, the peer shows
-/// the revocation.
+/// Redials immediately after a peer claimed that this node's key is revoked, so that the next refusal delivers the
+/// proof.
 pub(crate) fn ask(runtime: &Runtime) {
     if runtime.notices().is_due(&runtime.identity().author()) {
         runtime.tell_healed();
     }
 }
 
-/// Waits on a connection for a revocation of this node's key, until the connection ends.
+/// Waits for a revocation notice for this node's key on a connection, and stores it if it is valid.
 pub(crate) async fn take(runtime: &Runtime, connection: &quinn::Connection) {
     let Ok(mut stream) = connection.accept_uni().await else { return };
     let Ok(Ok(bytes)) = timeout(WITHIN, stream.read_to_end(NOTICE_BYTES_MAX)).await else { return };
@@ -102,7 +101,7 @@ pub(crate) async fn take(runtime: &Runtime, connection: &quinn::Connection) {
             connection.close(0u32.into(), b"understood");
         }
         Ok(Ok(false)) => tracing::warn!("a peer says without proof that this node's key was revoked"),
-        // The owner reports why it stops.
+        // The writer thread logs why it stopped.
         Ok(Err(_)) | Err(_) => {}
     }
 }

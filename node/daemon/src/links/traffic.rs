@@ -1,7 +1,7 @@
-//! Bytes on links, counted since the start of the node.
+//! Counters of the bytes sent and received on links since the node started.
 //!
-//! Each connection counts its own bytes. This module adds those of ended connections, so that the sums never
-//! shrink.
+//! Each connection counts its own bytes. This module adds those of closed connections, so that the totals are
+//! monotonic.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,10 +11,10 @@ use quinn::Connection;
 
 use crate::Runtime;
 
-/// The name under which all nodes of sites count together. A hub has too many of them for a series each.
+/// Peer label under which the traffic of all edges is summed, since one metric series per edge would be too many.
 const SITES: &str = "sites";
 
-/// Bytes by peer.
+/// Cumulative traffic counters per peer.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(Mutex<Links>);
 
@@ -24,21 +24,21 @@ struct Links {
     open: BTreeMap<SessionId, (String, Connection)>,
 }
 
-/// Bytes in UDP datagrams, without the headers of IP and UDP.
+/// Bytes of UDP payload sent and received, excluding IP and UDP headers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Bytes {
     pub(crate) sent: u64,
     pub(crate) received: u64,
 }
 
-/// A connection that is counted until this value is dropped.
+/// Guard that includes a connection in the traffic counters, and adds its final totals when dropped.
 pub(crate) struct Counted<'a> {
     runtime: &'a Runtime,
     session: SessionId,
 }
 
 impl<'a> Counted<'a> {
-    /// Counts the bytes of a connection with a hub, or with a site's node for `None`.
+    /// Starts counting a connection's traffic under the name of `hub`, or under `sites` if the peer is an edge.
     pub(crate) fn begin(
         runtime: &'a Runtime,
         session: SessionId,
@@ -61,7 +61,7 @@ impl Drop for Counted<'_> {
 }
 
 impl Traffic {
-    /// Returns the bytes by the name of a hub. All nodes of sites together are `sites`.
+    /// Returns the traffic totals by hub name, with all edges summed under `sites`.
     pub(crate) fn by_peer(&self) -> BTreeMap<String, Bytes> {
         let links = self.links();
         let mut by_peer = links.ended.clone();

@@ -1,7 +1,8 @@
-//! The drift of one node: what differs, since when, what became of it, and whether the edge restores it.
+//! Drift tracking for one node: the current differences from the active configuration, their history, and the decision
+//! to restore.
 //!
-//! The node writes its `DriftReport` from the first difference on. The condition `Compliant` in the site's status
-//! always has the verdict, so a site without drift costs no further document.
+//! The node creates its `DriftReport` only when it first detects a difference. The `Compliant` condition in the site's
+//! status always carries the result, so a site without drift needs no extra document.
 
 use std::time::Duration;
 
@@ -23,35 +24,36 @@ use super::active::Config;
 use super::target::{Observation, Refusal};
 use crate::edge::status::Condition;
 
-/// Most present differences in a report. With the limits below, they fit into one value.
+/// Maximum number of current differences in a report. With the limits below, a report fits within the size limit of one
+/// value.
 const ITEMS_MAX: usize = 32;
-/// Most past differences in a report.
+/// Maximum number of resolved differences that a report keeps as history.
 const PAST_MAX: usize = 16;
-/// Most bytes of the path and the values of one difference. The report leaves larger values out.
+/// Maximum size in bytes of one difference's path and values. Larger values are omitted from the report.
 const ITEM_BYTES_MAX: usize = 700;
-/// Most characters of the path of such a difference.
+/// Length in characters to which the path of an oversized difference, or a field manager's name, is truncated.
 const PATH_CHARS_MAX: usize = 80;
-/// The edge stops restoring after so many restorations within [`FIGHT`].
+/// The edge stops correcting drift after this many restorations within [`RESTORATION_WINDOW`].
 const RESTORATIONS_MAX: usize = 5;
 const FIGHT: Duration = Duration::from_secs(3_600);
-/// Interval at which a report renews the time of unchanged differences.
+/// Interval at which the `lastSeen` time of unchanged differences is refreshed.
 const RENEW_MS: u64 = 10 * 60_000;
 
-/// What a node knows about its drift.
+/// A node's drift state: the report under construction and the rate limit on restorations.
 #[derive(Debug, Default)]
 pub(super) struct Drift {
     report: Report,
-    /// The report as the replica has it.
+    /// The report as last written to the replica.
     written: Report,
     renewed_ms: u64,
     unknown: Option<Refusal>,
-    /// Differences that the edge leaves in place when it restores others.
+    /// Differences at paths that are not in `Enforce` mode, which a restoration preserves.
     pub(super) kept: Vec<Difference>,
     has_enforced: bool,
     restorations: Vec<Instant>,
     is_restoring: bool,
     has_given_up: bool,
-    /// Whether the cluster has stopped restoring an object.
+    /// Whether the cluster applier has given up restoring an object that something else keeps changing.
     is_fighting: bool,
     /// Hash of the configuration at the last observation.
     hash: String,
@@ -81,13 +83,13 @@ struct Item {
     /// The field manager that wrote the value in a cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     manager: String,
-    /// `desired` and `observed`, where they exist. Null is a value.
+    /// The `desired` and `observed` values. An absent key means that the path is missing, which differs from `null`.
     #[serde(flatten)]
     values: serde_json::Map<String, Value>,
 }
 
 impl Drift {
-    /// Continues the report of the node's last run.
+    /// Loads the `DriftReport` that the node wrote before its restart, or starts an empty one.
     pub(super) fn load(held: &Held, place: &Place) -> Result<Self, StoreError> {
         let stored = held.get(&document(place))?;
         let report =
@@ -95,7 +97,7 @@ impl Drift {
         Ok(Self { written: report.clone(), report, ..Self::default() })
     }
 
-    /// Takes an observation of the active configuration.
+    /// Updates the report from an observation, classifying each difference by the drift mode of its path.
     pub(super) fn note(&mut self, found: Observation, modes: &Modes, active: Option<&Config>, now_ms: u64) {
         let hash = active.map_or("", Config::hash);
         if self.hash != hash {
@@ -114,7 +116,7 @@ impl Drift {
         self.has_enforced = self.kept.len() < all.len();
         self.has_given_up &= self.has_enforced || found.unknown.is_some();
         all.retain(|(_, mode)| *mode != Mode::Ignore);
-        // Several files with one edited value are one difference.
+        // The same edited value in several files counts as one difference.
         all.sort_by(|(a, _), (b, _)| a.keys.cmp(&b.keys));
         all.dedup_by(|(a, _), (b, _)| {
             (&a.keys, &a.observed) == (&b.keys, &b.observed) && (!a.keys.is_empty() || a.source == b.source)
@@ -135,13 +137,13 @@ impl Drift {
             (true, None) => "Compliant",
         }
         .to_owned();
-        // Only a whole observation shows that differences have ended.
+        // An incomplete observation cannot prove that a difference is gone.
         if self.report.state != "Unknown" {
             self.list(&all, active.map_or(&Value::Null, |active| active.value()), now_ms);
         }
     }
 
-    /// Returns whether the edge restores the configuration now, and counts that.
+    /// Decides whether to restore the configuration now, and if so counts the restoration against the rate limit.
     pub(super) fn restores(&mut self) -> bool {
         self.restorations.retain(|at| at.elapsed() < FIGHT);
         self.has_given_up |= self.has_enforced && self.restorations.len() >= RESTORATIONS_MAX;
@@ -154,7 +156,7 @@ impl Drift {
         true
     }
 
-    /// Returns the verdict for the site's status.
+    /// Returns the `Compliant` condition for the site's status.
     pub(super) fn condition(&self) -> Condition {
         let report = &self.report;
         let place = |item: &Item| format!("{} {}", item.source, item.path).trim_end().to_owned();
@@ -182,7 +184,7 @@ impl Drift {
         }
     }
 
-    /// Returns the spec of the report, if the replica lacks it.
+    /// Returns the `DriftReport` spec to write, or `None` if it is unchanged or there has never been drift.
     pub(super) fn news(&self) -> Option<Value> {
         let report = &self.report;
         if *report == self.written || (report.items.is_empty() && report.past.is_empty()) {
@@ -196,12 +198,12 @@ impl Drift {
         Some(spec)
     }
 
-    /// Notes that the replica has the report.
+    /// Records that the current report has been written to the replica.
     pub(super) fn is_written(&mut self) {
         self.written = self.report.clone();
     }
 
-    /// Lists the present differences, and moves the others to the past.
+    /// Replaces the report's current differences with `all`, and moves those that disappeared into its history.
     fn list(&mut self, all: &[Item], active: &Value, now_ms: u64) {
         let renews = now_ms.abs_diff(self.renewed_ms) >= RENEW_MS;
         if renews {
@@ -221,7 +223,7 @@ impl Drift {
             self.report.items.push(item);
         }
         let is_restoring = std::mem::take(&mut self.is_restoring);
-        // A difference that only lost its place in the list has not ended.
+        // If the list was truncated, a difference that dropped out of it may still exist.
         for ended in before.into_iter().filter(|_| all.len() <= ITEMS_MAX) {
             let outcome = match ended.mode {
                 _ if ended.is_part_of(active) => "Accepted",
@@ -273,7 +275,7 @@ impl Item {
         item
     }
 
-    /// Returns whether a configuration has the observed value.
+    /// Returns whether `config` now contains the observed value, which means that an operator accepted the drift.
     fn is_part_of(&self, config: &Value) -> bool {
         let Ok(path) = driftless_core::resolve::path::Path::parse(&self.path) else { return false };
         let observed = self.values.get("observed");
@@ -285,7 +287,7 @@ impl Item {
     }
 }
 
-/// Writes the node's report.
+/// Writes `spec` to the node's `DriftReport`.
 pub(super) fn write(held: &mut Held, place: &Place, spec: Value, now_ms: u64) -> Result<(), WriteError> {
     let document = document(place);
     let mut resource = held.get(&document)?.map_or_else(|| json!({}), |view| Value::clone(&view.resource));

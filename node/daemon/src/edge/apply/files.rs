@@ -1,15 +1,14 @@
-//! The active configuration as files: `config.json`, `config.yaml`, `config.env` and `config.hash`.
+//! Rendering of the active configuration as files: `config.json`, `config.yaml`, `config.env` and `config.hash`.
 //!
 //! [`driftless_format::config`] defines their formats.
 //!
-//! The edge replaces each file as a whole: it writes a new one, syncs it, and renames it. It renames
-//! `config.hash` last, after the others are on disk.
+//! Each file is replaced atomically (write, fsync, rename). `config.hash` is renamed last, once the others are durable.
 //!
-//! A reader can check that the files belong together. It compares `config.hash` with the hash in the file
-//! that it read (`configHash`, `DRIFTLESS_CONFIG_HASH`). They differ only during a change. After a crash
-//! during a change, they differ until the node starts again.
+//! To verify that the files are consistent, a reader compares `config.hash` with the hash inside the file that it read
+//! (`configHash`, `DRIFTLESS_CONFIG_HASH`). They differ only during an update or, after a crash in mid-update, until
+//! the node restarts.
 //!
-//! The edge notices missing, damaged or edited files, and reports them as drift: see `folder`.
+//! Missing, corrupt or edited files are reported as drift: see `folder`.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -24,10 +23,10 @@ use serde_json::Value;
 
 /// Name of the file that is written last.
 const HASH_FILE: &str = "config.hash";
-/// Names of the files.
+/// Names of the rendered configuration files, in the order in which they are replaced.
 pub(in crate::edge) const FILES: [&str; 4] = ["config.json", "config.yaml", "config.env", HASH_FILE];
 
-/// A file or the directory cannot be written. Each earlier file is still complete.
+/// Failure to write a configuration file or its directory. No file is left partially written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}", path.display())]
 pub struct RenderError {
@@ -35,7 +34,8 @@ pub struct RenderError {
     source: io::Error,
 }
 
-/// Hook for tests, called before each visible step. Its error has the effect of the process ending there.
+/// Fault-injection hook, called before each externally visible file operation. An error simulates a crash at that
+/// point.
 pub(in crate::edge) type Step = fn() -> io::Result<()>;
 
 /// Writes a configuration (`{site, namespace, configHash, values, apps}`) to a directory, and creates the
@@ -72,9 +72,11 @@ pub(in crate::edge) fn replace(
     sync_directory(dir)
 }
 
-/// Returns how a changed file differs from a configuration, or `None` if it is gone or has another one.
+/// Returns the differences between a modified file and `config`, or `None` if the file is missing, empty or belongs to
+/// another configuration.
 ///
-/// A file that the `--on-change` command rewrote may hold secrets. It differs only as a whole.
+/// A file that the `--on-change` command rewrote (`is_as_rendered` is false) may contain secrets, so it is reported as
+/// one difference without values.
 pub(super) fn differences(
     dir: &Path,
     name: &'static str,
@@ -108,7 +110,7 @@ pub fn rendered_hash(dir: &Path) -> Option<String> {
     Some(text::read_file(dir.join(HASH_FILE)).ok()?.trim().to_owned())
 }
 
-/// Removes the files, the hash first.
+/// Removes the rendered configuration files, starting with `config.hash`.
 pub fn clear(dir: &Path) -> Result<(), RenderError> {
     for name in FILES.iter().rev() {
         let path = dir.join(name);

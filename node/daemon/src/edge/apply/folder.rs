@@ -1,12 +1,11 @@
-//! The directory of an edge's configuration: checks its files, and keeps the files from before the first
-//! configuration.
+//! The directory of rendered configuration files: change detection, and a backup of pre-existing files.
 //!
-//! The node remembers a digest of each file, and its metadata (inode, size, times). So a check costs four
-//! calls of `stat`. The node reads the files only if one of them was touched.
+//! The node caches each file's digest and metadata (inode, size, timestamps), so a check costs four `stat` calls and
+//! reads the files only if their metadata changed.
 //!
-//! A node without an active configuration may find files of another machine of the site. It copies them to
-//! `.before`, and restores them if its first configuration cannot be applied. `.before` appears and
-//! disappears in one step each. So after a crash, it is complete or missing.
+//! A node without an active configuration may find files left by another machine of the site. It backs them up in
+//! `.before`, and restores them if its first configuration cannot be applied. `.before` is created and removed by
+//! atomic rename, so after a crash it is either complete or absent.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,31 +18,31 @@ use tokio::time::Instant;
 
 use super::files::{self, FILES, RenderError, Step, beside, failed, sync_directory};
 
-/// Copy of the files from before the first configuration, kept until that is active.
+/// Directory with a backup of pre-existing files, kept until the first configuration is active.
 const BEFORE: &str = ".before";
-/// Name of `BEFORE` while it is made or removed.
+/// Temporary name of the backup directory while it is being created or removed.
 const BEFORE_PART: &str = ".before.new";
 
-/// Two changes within this time may have equal timestamps in a file system.
+/// Worst-case granularity of file timestamps: two writes within this interval may get the same timestamp.
 const TICK: Duration = Duration::from_secs(2);
 
 /// Digest of each file; `None` for a missing one.
 type Digests = [Option<blake3::Hash>; FILES.len()];
-/// Metadata of each file: device, inode, size, and the times of change of its content and its entry.
+/// Metadata of each file: device, inode, size, mtime and ctime.
 type Stamps = [Option<[i128; 5]>; FILES.len()];
 
-/// The files of an edge's configuration.
+/// The directory into which an edge renders its configuration, with the digests that detect modifications.
 #[derive(Debug, Clone)]
 pub(in crate::edge) struct Folder {
     dir: PathBuf,
     step: Step,
-    /// Digests of the correct files; `None` while they are not known.
+    /// Digests that the files should have; `None` while unknown.
     right: Option<Digests>,
     /// Digests of the files as the edge last wrote them.
     written: Digests,
-    /// Which files the `--on-change` command changed after that.
+    /// For each file, whether the `--on-change` command modified it after the edge wrote it.
     is_rewritten: [bool; FILES.len()],
-    /// Metadata of the files when they were last read and correct.
+    /// Metadata of the files when their content last matched the expected digests.
     seen: Option<Seen>,
 }
 
@@ -51,7 +50,8 @@ pub(in crate::edge) struct Folder {
 struct Seen {
     stamps: Stamps,
     since: Instant,
-    /// Whether they were read so long after the last change that the next one gets another timestamp.
+    /// Whether the content was verified late enough after the last write that any further write must change a
+    /// timestamp.
     is_settled: bool,
 }
 
@@ -79,14 +79,14 @@ impl Folder {
         files::replace(&self.dir, &files::contents(config), self.step)
     }
 
-    /// Declares the files of this configuration as correct.
+    /// Sets the expected digests to those of `config`, without writing any file.
     pub(in crate::edge) fn expect(&mut self, config: &Value) {
         let digest = |content: &String| Some(blake3::hash(content.as_bytes()));
         self.right = Some(files::contents(config).each_ref().map(digest));
         self.seen = None;
     }
 
-    /// Accepts what the `--on-change` command changed in the files.
+    /// Adopts the `--on-change` command's modifications as the expected content, so they are not reported as drift.
     pub(in crate::edge) fn accept(&mut self) {
         self.seen = None;
         for (file, digest) in self.digests().into_iter().enumerate() {
@@ -97,20 +97,20 @@ impl Folder {
         }
     }
 
-    /// Returns the files that are not correct, and for each whether the `--on-change` command left it alone.
+    /// Returns the files whose digest is not the expected one, each with `true` unless the `--on-change` command
+    /// rewrote it.
     pub(in crate::edge) fn wrong(&self) -> Vec<(&'static str, bool)> {
         let right = self.right.unwrap_or_default();
         let wrong = self.digests().into_iter().enumerate().filter(|(file, digest)| *digest != right[*file]);
         wrong.map(|(file, _)| (FILES[file], !self.is_rewritten[file])).collect()
     }
 
-    /// Returns whether the metadata is unchanged since the files were last correct. Does not read the files.
+    /// Returns whether the metadata proves that the files are unchanged since they were verified. Does not read them.
     pub(in crate::edge) fn is_untouched(&self) -> bool {
         self.seen.is_some_and(|seen| seen.is_settled && seen.stamps == self.stamps())
     }
 
-    /// Returns whether the files are correct. Reads them if they were touched, or could have been changed
-    /// without a trace.
+    /// Returns whether all files have the expected digests. Reads them unless their metadata proves them unchanged.
     pub(in crate::edge) fn is_right(&mut self, now: Instant) -> bool {
         if self.is_untouched() {
             return true;
@@ -161,7 +161,7 @@ impl Folder {
         self.forget()
     }
 
-    /// Removes `.before`.
+    /// Removes the backup directory `.before` atomically, if it exists.
     pub(in crate::edge) fn forget(&self) -> Result<(), RenderError> {
         let before = self.dir.join(BEFORE);
         let part = self.dir.join(BEFORE_PART);

@@ -1,14 +1,12 @@
-//! The operator's `--on-change` command, which gives a new configuration to the application.
+//! The operator's `--on-change` command, which hands a new configuration to the application.
 //!
-//! The edge runs it after it has written the files. The environment has `DRIFTLESS_CONFIG_HASH` and, with
-//! rendered files, `DRIFTLESS_CONFIG_DIR`. Exit code 0 makes the configuration active. After any other end,
-//! the last one stays active.
+//! The edge runs it after rendering the files, with `DRIFTLESS_CONFIG_HASH` and (if files are rendered)
+//! `DRIFTLESS_CONFIG_DIR` in its environment. Exit code 0 activates the configuration. After any other outcome the
+//! previous configuration stays active, but the application's state is unknown, so the edge runs the command again with
+//! whichever configuration is desired by then.
 //!
-//! The last part of standard error goes to the node's log. After a failure, that of standard output does too.
-//! Background processes of the command should redirect their output.
-//!
-//! Only exit code 0 shows which configuration the application has. After any other end, the edge runs the
-//! command again, with the configuration that is desired by then.
+//! The end of standard error is logged and, after a failure, the end of standard output too. Background processes of
+//! the command should redirect their output.
 
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt as _;
@@ -22,7 +20,7 @@ use crate::edge::command::{self, CommandError, Keep, Order};
 
 /// Default time limit of a command.
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of characters of a failed command's output that hubs get.
+/// Maximum number of trailing characters of a failed command's output that are reported to hubs.
 const REPORTED_CHARS_MAX: usize = 400;
 
 /// A command to run when the configuration has changed.
@@ -43,7 +41,7 @@ pub enum HookError {
     /// A signal from outside the node killed the command.
     #[error("the --on-change command was ended by signal {0}")]
     Killed(i32),
-    /// The command did not run to its end.
+    /// The command could not be started, or timed out.
     #[error("--on-change: {0}")]
     Command(#[from] CommandError),
 }
@@ -67,7 +65,7 @@ impl HookError {
 }
 
 impl Hook {
-    /// Makes a command with the default time limit.
+    /// Creates a hook with the default timeout.
     pub fn new(command: impl Into<String>) -> Self {
         Self { command: command.into(), timeout: HOOK_TIMEOUT }
     }
@@ -77,8 +75,8 @@ impl Hook {
         self.run_in_turn(None, dir, config_hash, &mut String::new()).await
     }
 
-    /// Runs the command for a configuration, and waits for it. With a `turn`, the command holds the lock
-    /// file. `printed` gets the end of a failed command's output.
+    /// Runs the command for a configuration and waits for it to exit. If `lock` is given, the command inherits the lock
+    /// file as its standard input. On failure, `printed` receives the end of its output.
     pub(in crate::edge) async fn run_in_turn(
         &self,
         turn: Option<&Turn>,
@@ -101,13 +99,13 @@ impl Hook {
         let stderr = finished.stderr;
         match &outcome {
             Ok(()) => {
-                tracing::info!(config_hash, stderr, "the --on-change command took up the configuration")
+                tracing::info!(config_hash, stderr, "the --on-change command applied the configuration")
             }
             Err(error) => {
                 let stdout = String::from_utf8_lossy(&finished.stdout);
                 let stdout = stdout.trim();
                 *printed = end_of(if stderr.trim().is_empty() { stdout } else { stderr.trim() });
-                tracing::warn!(config_hash, stdout, stderr, %error, "the configuration was not taken up")
+                tracing::warn!(config_hash, stdout, stderr, %error, "the --on-change command failed to apply the configuration")
             }
         }
         outcome
@@ -120,13 +118,13 @@ fn end_of(output: &str) -> String {
     output.chars().skip(skipped).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Returns the variables that tell a command of its configuration.
+/// Returns the environment variables that identify the configuration to a command.
 pub(super) fn environment<'a>(dir: Option<&'a Path>, config_hash: &'a str) -> Vec<(&'static str, &'a OsStr)> {
     let dir = dir.map(|dir| ("DRIFTLESS_CONFIG_DIR", dir.as_os_str()));
     dir.into_iter().chain([("DRIFTLESS_CONFIG_HASH", OsStr::new(config_hash))]).collect()
 }
 
-/// Returns the report of a run for the site's status.
+/// Returns the outcome of one hook execution as JSON for the site's status.
 pub(in crate::edge) fn report(config_hash: &str, outcome: &Result<(), HookError>) -> Value {
     let mut report = json!({"configHash": config_hash});
     match outcome {

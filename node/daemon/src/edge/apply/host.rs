@@ -1,7 +1,7 @@
-//! The machine of an edge as a target: rendered files, the `--on-change` command, and the `--check` command.
+//! The apply target for the edge's own machine: rendered files, the `--on-change` command and the `--check` command.
 //!
-//! Until a configuration is active, the files are those of the previous one. If there is none, they are the files
-//! from before. So a failure never takes away a working configuration.
+//! If a configuration fails to become active, the files are rolled back to the previous one or, if there is none, to
+//! the pre-existing files. A failure therefore never removes a working configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,28 +22,28 @@ use super::turn::Turn;
 /// Interval at which the edge checks whether the files were touched.
 const FILES_EVERY: Duration = Duration::from_secs(5);
 
-/// The files and commands of one edge.
+/// The apply target that renders files and runs commands on the edge's machine.
 #[derive(Debug, Default)]
 pub(super) struct Host {
     pub(super) folder: Option<Folder>,
     pub(super) hook: Option<Hook>,
     pub(super) check: Option<Checking>,
-    /// Lock file for the commands of this node and of its earlier runs, if there is a data directory.
+    /// Path of the lock file that serialises `--on-change` commands across restarts; `None` without a data directory.
     pub(super) lock: Option<PathBuf>,
     pub(super) files_every: Duration,
     files: Files,
     has_active: bool,
 }
 
-/// Whose files the folder has.
+/// Origin of the files that are currently in the configuration directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 enum Files {
-    /// An earlier run of the node left them.
+    /// Left over from before the node started.
     #[default]
     Found,
-    /// An attempt to apply the configuration with this hash wrote them.
+    /// Written by an attempt to apply the configuration with this hash.
     Tried(String),
-    /// They are those of the active configuration, unless a person changed them.
+    /// Rendered from the active configuration, apart from manual edits.
     Settled,
 }
 
@@ -76,7 +76,7 @@ impl Target for Host {
                 (settled, _) => settled,
             };
             if let Err(refusal) = compared {
-                tracing::warn!(error = refusal.1, "the files of the configuration are not as they should be");
+                tracing::warn!(error = refusal.1, "cannot restore or verify the files of the configuration");
                 found.unknown = Some(refusal);
             }
             Observation { may_be_own, ..found }
@@ -109,12 +109,12 @@ impl Host {
         Self { folder, hook, files_every: FILES_EVERY, ..Self::default() }
     }
 
-    /// Notes whether a configuration was active when the node last ran.
+    /// Sets whether a configuration was active before the node restarted.
     pub(super) fn resumed(self, has_active: bool) -> Self {
         Self { has_active, ..self }
     }
 
-    /// Writes the files and runs the command, after waiting for the command of an earlier run.
+    /// Renders the files and runs the `--on-change` command, after waiting for any command that survived a restart.
     async fn attempt(
         &mut self,
         goal: &Config,
@@ -141,7 +141,7 @@ impl Host {
                 folder.set_aside()?;
             }
             folder.write(&written)?;
-            // The kept differences stay drift.
+            // Preserved differences must still be reported as drift.
             if written != right {
                 folder.expect(&right);
             }
@@ -161,7 +161,8 @@ impl Host {
         outcome.map_err(|error| Refusal(error.reason(), format!("{error}{end}")))
     }
 
-    /// Gives the folder the files of the active configuration, or those from before the first one.
+    /// Makes the directory match the active configuration after a start or an attempt. Without an active configuration,
+    /// restores the pre-existing files.
     async fn settle(&mut self, active: Option<&Config>) -> Result<(), Refusal> {
         self.has_active = active.is_some();
         if self.files == Files::Settled {
@@ -183,7 +184,7 @@ impl Host {
         Ok(())
     }
 
-    /// Adds the differences in files that were changed since they were written.
+    /// Adds to `observation` the files that were modified or lost since they were rendered.
     async fn compare(&mut self, active: &Config, found: &mut Observation) -> Result<(), Refusal> {
         if self.folder.as_ref().is_none_or(Folder::is_untouched) {
             return Ok(());
@@ -205,7 +206,8 @@ impl Host {
         Ok(())
     }
 
-    /// Runs a function on the files, on a thread that may block. It does nothing if the edge writes no files.
+    /// Runs `act` on the configuration directory in a blocking task. Returns the default value if the edge renders no
+    /// files.
     async fn with_files<T: Default + Send + 'static>(
         &mut self,
         act: impl FnOnce(&mut Folder) -> Result<T, RenderError> + Send + 'static,

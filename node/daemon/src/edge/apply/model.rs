@@ -1,8 +1,8 @@
-//! Compares the applier with a model of the expected state, over random days of a site.
+//! Model-based test of the applier over random sequences of events at a site.
 //!
-//! Operators change the configuration and take changes back. Commands refuse some configurations, before or
-//! after they touched the application. The node ends between any two steps. People edit and delete its files.
-//! After each event, the application, the files and the site's status must match the model.
+//! Operators change and revert the configuration. The hook rejects some configurations, before or after modifying the
+//! application. The node crashes between any two steps, and users edit or delete its files. After each event, the
+//! application, the files and the site's status must match the model.
 
 #![allow(clippy::unwrap_used)]
 
@@ -23,23 +23,23 @@ use super::files::{FILES, contents};
 use super::folder::Folder;
 use super::*;
 
-/// Gives the application the content of `config.env`, using only shell built-ins.
+/// Hook script that passes the content of `config.env` to a fake application, using only shell built-ins.
 ///
-/// The file `refuses-N` sets the result for version N: 1 fails afterwards, 2 fails before any change, 9 is a
-/// signal.
+/// The file `refuses-N` selects the outcome for version N: 1 fails after changing the application, 2 fails before, and
+/// 9 dies from a signal.
 const COMMAND: &str = r#"cd "$DRIFTLESS_CONFIG_DIR" && . ./config.env && read -r hash < config.hash || exit 100
 echo >> ../runs; end=0; [ -e ../refuses-$CONFIG_VERSION ] && read -r end < ../refuses-$CONFIG_VERSION
 [ $end = 2 ] && exit 2; echo "$CONFIG_VERSION $hash $DRIFTLESS_CONFIG_HASH" > ../application
 [ $end = 9 ] && kill -9 $$; exit $end"#;
-/// Number of versions of the configuration. It is small, so that changes are taken back.
+/// Number of distinct configuration versions; small, so that reverts are frequent.
 const VERSIONS: u64 = 4;
 /// Number of events in one case.
 const EVENTS: u64 = 8;
 
-/// Number of visible steps until the node ends. Cases run one after the other.
+/// Externally visible steps left until the simulated crash. A global suffices because cases run sequentially.
 static STEPS: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Counts one step, and fails if the node has ended.
+/// Consumes one step, and fails once the simulated node has crashed.
 fn step() -> io::Result<()> {
     let left = STEPS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
     left.map(drop).map_err(|_| io::Error::other("the node was killed"))
@@ -49,7 +49,7 @@ fn is_killed() -> bool {
     STEPS.load(Ordering::Relaxed) == 0
 }
 
-/// A backend that stops working when the node ends.
+/// A backend whose writes fail once the simulated node has crashed.
 struct Mortal(Arc<Bench>);
 
 impl Backend for Mortal {
@@ -88,22 +88,22 @@ impl Backend for Mortal {
 /// Expected state of the site.
 #[derive(Debug, Default)]
 struct Model {
-    /// Whether there is a command, which alone changes the application.
+    /// Whether an `--on-change` command is configured; only that command changes the application.
     has_command: bool,
     /// Version that operators set last; 0 before the first.
     wanted: u64,
-    /// Result of the command for each version that it refuses.
+    /// Failure mode of the hook script for each version that it rejects.
     refused: BTreeMap<u64, u8>,
     /// Version that the command last applied; 0 before the first.
     active: u64,
     /// Whether the application has the active version, and the files are untouched.
     is_settled: bool,
-    /// Files that another machine left.
+    /// Pre-existing files, left by another machine.
     before: BTreeMap<&'static str, String>,
 }
 
 impl Model {
-    /// Models one round of the node. Returns whether it runs the command.
+    /// Models one round of the applier. Returns whether the hook is expected to run.
     fn look(&mut self) -> bool {
         if self.wanted == 0 || (self.wanted == self.active && self.is_settled) {
             return false;
@@ -116,7 +116,7 @@ impl Model {
     }
 }
 
-/// The real site.
+/// The site under test, together with its model.
 struct Site {
     bench: Arc<Bench>,
     dir: tempfile::TempDir,
@@ -196,7 +196,7 @@ impl Site {
         site
     }
 
-    /// Starts the node. The previous one has ended.
+    /// Starts a new applier, as after a restart of the node.
     async fn start(&self) -> Run {
         let place = Place { namespace: "acme".into(), site: "store-17".into(), node: "n1".into() };
         let command = self.model.has_command.then(|| Hook::new(COMMAND));
@@ -224,7 +224,7 @@ impl Site {
         self.model.wanted = version;
     }
 
-    /// Changes whether the application accepts a version.
+    /// Toggles whether the hook rejects a random version.
     fn judge(&mut self, random: &mut Random) {
         if !self.model.has_command {
             return;
@@ -272,7 +272,7 @@ impl Site {
         let model = &self.model;
         let dir = self.dir.path();
         if let Some(runs) = runs {
-            assert_eq!(self.runs(), runs, "the command runs when there is something to take up: {model:?}");
+            assert_eq!(self.runs(), runs, "the command must run exactly when there is something to apply: {model:?}");
         }
         let active = node.active.as_ref().map(|active| active.value());
         assert_eq!(active.map_or(0, |active| active["values"]["version"].as_u64().unwrap()), model.active);

@@ -16,10 +16,10 @@ use super::active::{self, Config};
 use super::target::{Attempt, Refusal};
 use super::{Run, drift, status, write};
 
-/// Maximum pause after a failure.
+/// Upper bound of the exponential backoff after a failed attempt.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// A configuration that could not be applied.
+/// The last failed attempt to apply a configuration, with its retry backoff.
 pub(super) struct Failure {
     hash: String,
     pub(super) reason: &'static str,
@@ -37,7 +37,7 @@ impl Failure {
 }
 
 impl Run {
-    /// Applies the desired configuration, unless it is active or has to wait. Then it looks for drift.
+    /// Applies the desired configuration unless it is already active or delayed, then detects and corrects drift.
     pub(super) async fn converge(&mut self) -> Result<(), Stopping> {
         self.offer_goal().await?;
         let desired = self.admitted().await?;
@@ -52,7 +52,7 @@ impl Run {
         }
         self.observe().await?;
         if !self.is_ending() && self.drift.restores() {
-            tracing::warn!("what the site runs was changed, and is restored");
+            tracing::warn!("drift detected: what the site runs was changed; restoring it");
             // A failed attempt at the desired configuration restores the files too.
             if let Some(goal) = news.or(self.active.as_ref()).cloned() {
                 self.apply(&goal).await?;
@@ -73,8 +73,8 @@ impl Run {
         Ok(self.wanted.desired().filter(|_| self.delay.is_none()).cloned())
     }
 
-    /// Records each new target of a rollout in the site's status, before the site runs it. So a pause never takes it
-    /// away again. Returns why that failed.
+    /// Records new rollout targets in the site's status before the site runs them, so that pausing a rollout cannot
+    /// roll the site back. Returns the reason if the write fails.
     pub(super) async fn record_rollouts(&mut self) -> Result<Option<Refusal>, Stopping> {
         let now_ms = self.backend.now_ms();
         if let Some(taken_up) = self.wanted.admission.taken_up.clone() {
@@ -122,7 +122,7 @@ impl Run {
         Ok(result)
     }
 
-    /// Makes a configuration active: first on disk, then for its watchers.
+    /// Activates a configuration: persists it, then publishes it to watchers.
     async fn activate(&mut self, goal: &Config) -> Result<Result<(), Refusal>, Stopping> {
         let new = (!self.is_active(goal)).then(|| goal.applied_at(self.backend.now_ms()));
         let kept = new.clone();
@@ -142,7 +142,7 @@ impl Run {
         Ok(Ok(()))
     }
 
-    /// Asks the targets what is there, and reports drift.
+    /// Observes the machine and the cluster, updates health and drift, and writes the `DriftReport` if it changed.
     async fn observe(&mut self) -> Result<(), Stopping> {
         let mut found = self.target.observe(self.active.as_ref()).await;
         if let Some(cluster) = self.observe_cluster().await? {
@@ -168,14 +168,14 @@ impl Run {
         self.active.as_ref().is_some_and(|active| active.hash() == config.hash())
     }
 
-    /// Updates the profiles of the active configuration, if other revisions give an equal result. Watchers
-    /// are not woken.
+    /// Updates the profile revisions recorded in the active configuration when different revisions resolve to the same
+    /// content. Does not wake watchers.
     async fn note_other_profiles(&mut self, desired: Option<&Config>) -> Result<(), Stopping> {
         let (Some(active), Some(desired)) = (&self.active, desired) else { return Ok(()) };
         let Some(updated) = active.with_profiles_of(desired) else { return Ok(()) };
         let kept = updated.clone();
         if let Err(error) = write(&*self.backend, move |held| active::store(held, &kept)).await? {
-            tracing::warn!(%error, "the profiles of the active configuration were not noted");
+            tracing::warn!(%error, "cannot update the profiles of the active configuration");
         }
         self.applier.published.send_if_modified(|active| {
             *active = Some(updated.value().clone());

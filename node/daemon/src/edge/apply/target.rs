@@ -1,7 +1,7 @@
-//! The interface between the applier and the thing that it configures.
+//! The interface between the applier and what it configures.
 //!
-//! The applier decides what to run and when: rollouts, holds, windows, retries and drift modes. A target makes a
-//! configuration real, and tells what is there. The machine is one target, and the site's cluster is another.
+//! The applier decides what to run and when (rollouts, holds, windows, retries and drift modes). A target applies a
+//! configuration and reports the actual state. There are two targets: the edge's machine and the site's cluster.
 
 use driftless_api::Pending;
 use driftless_fleet::drift::Difference;
@@ -12,52 +12,55 @@ use serde_json::Value;
 use super::active::Config;
 use crate::edge::status::Condition;
 
-/// Something that runs a configuration.
+/// A system to which the applier applies configurations.
 pub(super) trait Target: Send + Sync {
-    /// Makes a configuration real, except for the differences in `kept`. The applier repeats this after a crash.
+    /// Applies a configuration, preserving the differences in `kept`. Must be idempotent, since it is repeated after a
+    /// crash.
     fn apply<'a>(&'a mut self, goal: &'a Config, kept: &'a [Difference]) -> Pending<'a, Attempt>;
 
-    /// Compares what is there with the active configuration.
+    /// Compares the actual state with the active configuration.
     ///
-    /// The applier calls this after each attempt. The target first clears away what an attempt left behind.
+    /// The applier calls this after each attempt, and the target first cleans up whatever a failed attempt left behind.
     fn observe<'a>(&'a mut self, active: Option<&'a Config>) -> Pending<'a, Observation>;
 
     /// Waits until another observation may differ from the last one.
     fn changed(&self) -> Pending<'_, ()>;
 }
 
-/// The end of one attempt to apply a configuration.
+/// The outcome of one attempt to apply a configuration.
 pub(super) struct Attempt {
     /// Report of the `--on-change` command, if it ran.
     pub(super) hook: Option<Value>,
     pub(super) result: Result<(), Refusal>,
 }
 
-/// A failed step, with a one-word reason and a message.
+/// Why applying or observing is blocked or has failed: a condition reason (one word) and a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal(pub(super) &'static str, pub(super) String);
 
-/// What a target found.
+/// A target's actual state: its health and its differences from the active configuration.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Observation {
     pub(super) health: Health,
     pub(super) differences: Vec<Difference>,
-    /// Sources that are gone, or hold another configuration. The applier restores them in every mode.
+    /// Sources, such as files, that are missing or contain another configuration. They are restored in every drift
+    /// mode.
     pub(super) lost: Vec<&'static str>,
-    /// Whether the differences may be the work of an earlier `--on-change` command, which may add secrets.
+    /// Whether an `--on-change` command may have caused the differences before a restart, in which case they may
+    /// contain secrets.
     pub(super) may_be_own: bool,
-    /// Why there may be further differences.
+    /// Why the observation is incomplete, if it is.
     pub(super) unknown: Option<Refusal>,
-    /// Differences of a target that acts on the modes itself.
+    /// Differences that the target has already classified by drift mode, as the cluster does.
     pub(super) judged: Vec<Drifted>,
-    /// Differences that such a target has restored since the last observation.
+    /// Differences that the target has restored by itself since the last observation.
     pub(super) restored: Vec<Drifted>,
-    /// Whether such a target has stopped restoring.
+    /// Whether the target has given up restoring an object that something else keeps changing.
     pub(super) is_fighting: bool,
 }
 
 impl Observation {
-    /// Adds what the cluster found. The worse health counts.
+    /// Merges the cluster's observation into the machine's. The worse health wins.
     pub(super) fn and(self, cluster: Self) -> Self {
         let sees_nothing = |unknown: &Refusal| unknown.0 == "NothingObserved";
         let unknown = match (self.unknown, cluster.unknown) {
@@ -69,17 +72,17 @@ impl Observation {
     }
 }
 
-/// Whether the application works. Rollouts go by this signal. A later variant counts more.
+/// Health of the application, which gates rollouts. When two values are merged, the later variant wins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Health {
-    /// Nothing checks it.
+    /// No health check is configured.
     #[default]
     Unchecked,
-    /// It works, for this reason.
+    /// The application is healthy, with the condition's reason.
     Healthy(&'static str),
-    /// It has not become healthy since the last change, and still has time.
+    /// The application has not become healthy since the last change, but its grace period has not expired.
     Starting(String),
-    /// It fails, with a reason and a message.
+    /// The application is unhealthy, with the condition's reason and message.
     Unhealthy(&'static str, String),
 }
 

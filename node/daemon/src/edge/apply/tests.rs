@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// Time limit for every wait, on any machine.
+/// Timeout for every wait, generous enough for a slow machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A site, and an edge that applies its configuration.

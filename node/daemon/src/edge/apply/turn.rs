@@ -1,13 +1,12 @@
-//! A lock that keeps two `--on-change` commands from running together, even after a crash of the node.
+//! A file lock that prevents two `--on-change` commands from running concurrently, even across a crash of the node.
 //!
-//! A command may outlive a node that was killed. If the next run started its own command beside it, the old
-//! one could end last. It would undo the newer configuration. So a command holds a lock. Its standard input
-//! is an empty file in the data directory, which the node has locked. The lock lasts as long as any process
-//! has that file open.
+//! A command can outlive a killed node. If the restarted node ran its own command at the same time, the old one could
+//! finish last and undo the newer configuration. Each command therefore gets an empty, locked file in the data
+//! directory as its standard input, and the lock lasts while any process has that file open.
 //!
-//! A command may also leave a background program that keeps the file open. So a lock counts only while the
-//! command itself runs. The command is the leader of the process group that the node made for it. When the
-//! leader ends, the node unlocks the file. A later run of the node looks for the leader in `/proc`.
+//! A command may also leave a background process that keeps the file open, so the lock is honoured only while the
+//! command itself (the leader of its process group) is running. The node unlocks the file when the leader exits; after
+//! a restart, it searches `/proc` for the leader.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -18,25 +17,25 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::time::Instant;
 
-/// Interval at which the node checks whether a command of an earlier run has ended.
+/// Interval for polling whether a command from before the restart has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// The right to run a command. Dropping it gives the right back.
+/// Guard of the exclusive lock for running an `--on-change` command. Dropping it releases the lock.
 #[derive(Debug)]
 pub(in crate::edge) struct Turn(File);
 
-/// Holder of a lock that this run of the node did not take.
+/// Who holds the hook lock when this process cannot acquire it.
 enum Holder {
-    /// A command of an earlier run holds it.
+    /// A command started before the node restarted, identified by its process group leader.
     Command(Pid),
-    /// Only background processes of an ended command hold it.
+    /// Only background processes of a command that has exited.
     Leftover,
-    /// Processes of another user hold it, or the system has no `/proc`.
+    /// Processes of another user, or any process on a system without `/proc`.
     Unknown,
 }
 
 impl Turn {
-    /// Waits until no command of an earlier run is active. After `patience`, kills such a command with its
+    /// Acquires the lock, waiting for any command from before the restart. After `timeout`, kills that command's
     /// process group.
     pub(in crate::edge) async fn take(path: &Path, patience: Duration) -> io::Result<Self> {
         let late = Instant::now() + patience;
@@ -73,8 +72,8 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        // This unlocks the file for all processes that have it open. If it fails, the next turn finds only
-        // background processes.
+        // Unlocks the file for all processes that have it open. An error is harmless: the next acquisition finds only
+        // background processes, and replaces the file.
         let _ = self.0.unlock();
     }
 }

@@ -36,14 +36,14 @@ pub enum MachinesError {
     TooMany(usize),
 }
 
-/// Parsed output of the command.
+/// The Machines parsed from an inventory command's output, and a summary of the invalid entries.
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::edge) struct Printed {
     /// Machines by name, as resources.
     pub(in crate::edge) machines: BTreeMap<String, Value>,
     /// Number of entries that are not valid machines.
     pub(in crate::edge) refused: usize,
-    /// Problem of the first such entry.
+    /// Error message for the first invalid entry.
     pub(in crate::edge) problem: Option<String>,
 }
 
@@ -142,7 +142,8 @@ fn read_machines(place: &Place, values: Vec<Value>) -> Printed {
     printed
 }
 
-/// Returns one Machine under its full name, with only its own facts.
+/// Validates one Machine and returns its full name and resource, keeping only labels, annotations, `spec` and `status`
+/// (without heartbeats).
 pub(in crate::edge) fn machine(place: &Place, mut value: Value) -> Result<(String, Value), String> {
     if value.get("kind").is_some_and(|kind| kind != "Machine") {
         return Err(format!("its kind is {}, not Machine", value["kind"]));

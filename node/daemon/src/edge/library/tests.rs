@@ -101,7 +101,7 @@ async fn an_edge_that_stops_lets_its_command_finish() {
     hub.stop().await.unwrap();
 }
 
-/// The program traces the profile at its own node, at the hub, and over the whole fleet.
+/// Traces a profile change at the embedded edge, at the hub, and across the fleet.
 async fn follows_the_change(hub: &Daemon, edge: &Edge) {
     let change = ChangeName::Last(Document::new(Kind::Profile, "default", "base").unwrap());
     let mut positions = edge.backend.positions();

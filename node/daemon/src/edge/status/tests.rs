@@ -28,7 +28,7 @@ fn site(nodes: &[(&str, u16)]) -> Bench {
     bench
 }
 
-/// Writes a node's report. Returns the status, and whether it took an event.
+/// Writes a node's report. Returns the resulting status, and whether an event was written.
 fn say(bench: &Bench, node: &str, report: &Report) -> (Value, bool) {
     let place = place(node);
     let report = report.clone();

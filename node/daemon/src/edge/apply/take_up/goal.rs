@@ -1,7 +1,8 @@
-//! Gives the site's cluster its goal, after holds, windows and rollouts.
+//! Hands the desired cluster state to the site's cluster, subject to holds, maintenance windows and rollouts.
 //!
-//! The cluster has a goal of its own beside the active configuration. So a failing hook holds back no application,
-//! and a failing cluster no file. The node stores the goal, and offers it also while the site does not resolve.
+//! The desired cluster state is tracked separately from the active configuration, so a failing hook does not block apps
+//! and a failing cluster does not block files. It is persisted, and stays on offer while the site's configuration fails
+//! to resolve.
 
 use std::sync::Arc;
 
@@ -18,11 +19,12 @@ use crate::edge::apply::active::Config;
 use crate::edge::apply::target::{Observation, Refusal, Target as _};
 use crate::edge::{read, write};
 
-/// Name of the node's own record of the goal. The record is `null` for a cluster that has no goal yet.
+/// Key of the node-local record of the desired cluster state. The record is `null` until the cluster has one.
 const KEY: &str = "cluster-goal";
 
 impl Run {
-    /// Notes whether the node runs a cluster. Returns whether that is new, so that the site needs a goal.
+    /// Records whether the node manages a cluster. Returns `true` if it has just begun to, so that a desired cluster
+    /// state must be resolved.
     pub(in crate::edge::apply) async fn follow_cluster(&mut self) -> Result<bool, Stopping> {
         let is_used = self.cluster.is_used();
         if is_used == std::mem::replace(&mut self.has_cluster, is_used) {
@@ -31,12 +33,13 @@ impl Run {
         self.goal = None;
         let record = is_used.then(|| b"null".to_vec());
         if let Err(error) = write(&*self.backend, move |held| held.set_local(KEY, record)).await? {
-            tracing::warn!(%error, "the node could not note whether it runs a cluster");
+            tracing::warn!(%error, "cannot record whether the node manages a cluster");
         }
         Ok(is_used)
     }
 
-    /// Offers the desired goal, unless it has to wait. Annotations of profiles wait for nothing.
+    /// Persists and publishes the desired cluster state unless it is delayed. Rules from profile annotations take
+    /// effect even during a delay.
     pub(in crate::edge::apply) async fn offer_goal(&mut self) -> Result<(), Stopping> {
         let Some(desired) = self.wanted.goal.clone().filter(|_| self.has_cluster) else { return Ok(()) };
         let is_same = self.goal.as_ref().is_some_and(|goal| goal.hash() == desired.hash());
@@ -53,7 +56,8 @@ impl Run {
             (Some(_), Some(goal)) => goal.with("rules", &desired.value()["rules"]),
             (Some(_), None) => return Ok(()),
         };
-        // How far the node knows the fleet changes often, and the next resolution gives it again.
+        // Only the hash and the rules warrant a write: replication progress changes often, and the next resolution
+        // recomputes it.
         let is_stored =
             |goal: &Config| goal.hash() == new.hash() && goal.value()["rules"] == new.value()["rules"];
         if !self.goal.as_ref().is_some_and(is_stored) {
@@ -70,7 +74,8 @@ impl Run {
         Ok(())
     }
 
-    /// Adds what the resolution does not know: the windows, and how each app last ran in the cluster.
+    /// Adds what resolution cannot know: whether the maintenance window is open, and each app as last applied to the
+    /// cluster.
     fn completed(&self, desired: Config) -> Config {
         let is_open = self.wanted.is_window_open(self.backend.now_ms());
         let desired = desired.with("isOutsideWindow", &json!(!is_open));
@@ -85,7 +90,7 @@ impl Run {
         desired.with("before", &Value::Object(before.collect()))
     }
 
-    /// Returns what the cluster reports, if the node runs one.
+    /// Returns the cluster's health and drift, or `None` if the node manages no cluster.
     pub(in crate::edge::apply) async fn observe_cluster(&mut self) -> Result<Option<Observation>, Stopping> {
         if !self.has_cluster {
             return Ok(None);
@@ -102,14 +107,15 @@ impl Run {
         Ok(Some(found))
     }
 
-    /// Returns why the cluster lacks a part of the desired configuration.
+    /// Returns why the cluster has not fully applied the desired configuration, if it has not.
     pub(in crate::edge::apply) fn cluster_lack(&self) -> Option<Refusal> {
         let lack = || self.cluster.lack(self.goal.as_ref()?);
         self.has_cluster.then(|| self.goal_delay.clone().or_else(lack))?
     }
 }
 
-/// Reads the stored goal. The outer `None` means that the node runs no cluster.
+/// Reads the persisted desired cluster state: `None` if the node manages no cluster, `Some(None)` if there is no state
+/// yet.
 pub(in crate::edge::apply) fn load(held: &Held) -> Result<Option<Option<Arc<Value>>>, StoreError> {
     let damaged = |error| StoreError::Damaged {
         key: None,
@@ -118,7 +124,7 @@ pub(in crate::edge::apply) fn load(held: &Held) -> Result<Option<Option<Arc<Valu
     held.local(KEY)?.map(|bytes| serde_json::from_slice(&bytes).map_err(damaged)).transpose()
 }
 
-/// Reads what the node last said about the cluster.
+/// Reads the cluster section of this node's last report in the site's status.
 pub(in crate::edge::apply) fn last_said(held: &Held, place: &Place) -> Result<Value, StoreError> {
     let status = site_status(held, place)?;
     let own = reports(&status).find(|report| report.node == place.node);

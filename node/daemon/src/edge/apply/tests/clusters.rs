@@ -1,11 +1,12 @@
-//! The edge beside a process that runs the cluster. The test plays that process.
+//! Tests of the edge together with the process that manages the cluster, which the test simulates.
 
 use driftless_fleet::site_reports::cluster::Report as Told;
 use serde::Deserialize as _;
 
 use super::*;
 
-/// Passes a report to the edge, as its API does, and runs a round. `apps` refer to the present goal.
+/// Delivers a cluster report to the edge as its API would, and runs a round. `apps` refers to the current desired
+/// cluster state.
 async fn tell(edge: &mut Run, state: &str, apps: Value) {
     let report = json!({"status": {"goal": goal(edge)["configHash"].as_str().unwrap_or_default(), "state": state, "apps": apps}});
     edge.applier.line.heard.send_modify(|heard| {

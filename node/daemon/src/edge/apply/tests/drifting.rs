@@ -1,4 +1,4 @@
-//! Files that people edit, and applications that run something else.
+//! Tests of drift from edited files and from applications that run a different configuration.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Maintenance windows at a site that hears no hub for a year.
+//! Tests of maintenance windows at a site that is disconnected from all hubs for a year.
 
 use driftless_format::time::parse_rfc3339;
 
@@ -6,10 +6,10 @@ use super::*;
 
 const MINUTE_MS: u64 = 60_000;
 
-/// An instant, and the offsets before and after it in minutes.
+/// A daylight saving transition: its instant, and the UTC offsets in minutes before and after it.
 type Change = (&'static str, i64, i64);
 
-/// The changes of 2027, as `zdump -v` prints them.
+/// The daylight saving transitions of 2027 per time zone, as `zdump -v` prints them.
 const CHANGES: [(&str, [Change; 2]); 4] = [
     ("Europe.Berlin", [("2027-03-28T01:00:00Z", 60, 120), ("2027-10-31T01:00:00Z", 120, 60)]),
     ("America.New_York", [("2027-03-14T07:00:00Z", -300, -240), ("2027-11-07T06:00:00Z", -240, -300)]),
@@ -37,7 +37,7 @@ async fn changes_arrive_by_the_wall_clock_across_both_changes_of_daylight_saving
                 store.bench.pass(now_ms - store.bench.now_ms());
                 let runs =
                     |edge: &Run| edge.active.as_ref().unwrap().value()["values"]["pos"]["replicas"].clone();
-                // A waiting change goes in by the clock alone.
+                // A pending change is applied as soon as the clock enters the window.
                 if runs(&edge) == replicas {
                     replicas += 1;
                     store.profile(replicas).await;
