@@ -18,7 +18,8 @@ use serde_json::json;
 fn main() -> Result<(), Box<dyn Error>> {
     let new = || std::env::temp_dir().join(format!("driftless-embedded-{}", std::process::id()));
     let dir = std::env::args_os().nth(1).map_or_else(new, PathBuf::from);
-    // This program is its own fleet, and its key is the authority. A real program must keep a random key.
+    // This program is a fleet of one node, whose key is the fleet authority. A real program must generate a random key
+    // and persist it.
     let key = SigningKey::from_bytes(&[7; 32]);
     let mut boot = Boot::default();
     getrandom::fill(&mut boot.0)?;
@@ -40,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (change, reason) in [(put, "every store has two tills"), (patch, "three on Saturdays")] {
         let now_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_millis())?;
         let write = Write::new(base.clone(), change, "ann", now_ms).because(reason);
-        // The write is durable when this call returns. Concurrent writes share one flush.
+        // The write is durable when this call returns. Concurrent writes share one fsync.
         store.write(|replica| replica.write(write))??;
     }
 

@@ -1,23 +1,23 @@
-//! Authority: which keys may write which documents.
+//! Authorisation: which keys may write which documents.
 //!
-//! Authority is per document and fixed per key. The fleet's authority may write everything and enrols hubs in
-//! the scope `fleet`. Hubs enrol the nodes of a site in the site's own scope.
+//! Permissions are per document and fixed by a key's role. The fleet authority may write everything, and enrols hubs in
+//! the scope `fleet`. Hubs enrol the nodes of a site in that site's scope.
 //!
-//! A revocation withdraws the events of a key after the listed chain heads. A fork withdraws those from the
-//! forked place on. All of this depends only on the set of events, not on their order. [`Authority`] keeps
-//! each statement about a key as a [`Statement`] and decides at each query which ones count.
+//! A revocation invalidates a key's events after the chain heads that it lists. A fork invalidates a chain from the
+//! forked sequence number on. Both depend only on the set of events, not on their arrival order: [`Authority`] records
+//! every [`KeyStatement`] and evaluates at query time which ones are in force.
 //!
-//! | statement | counts if its event lies before every fork of its chain and its author |
+//! | statement | in force if its event precedes every fork of its chain, and its author is |
 //! | --- | --- |
-//! | a key is a hub's | is the fleet's authority |
-//! | a key is a site node's | is the fleet's authority, or a hub whose revocations let the event stand |
-//! | a key is revoked | is the fleet's authority; it names another key, or decommissions the site of its node |
+//! | a key belongs to a hub | the fleet authority |
+//! | a key belongs to a site's node | the fleet authority, or a hub whose revocations leave the event valid |
+//! | a key is revoked | the fleet authority, which names another key or decommissions the node's site |
 //!
-//! A revocation can name the last events that stand. The events that lead to them count as if no fork
-//! preceded them.
+//! A revocation can also pin the ids of the last valid events. Their chain predecessors stay valid despite a fork.
 //!
-//! Membership and the coverage of checkpoints ignore revocations and forks. They depend only on whether a key
-//! *could* have written an event. Both can only grow, so a replica never needs a pruned event again.
+//! Whether an event is admitted to the set, and which events a checkpoint compacts, ignores revocations and forks. Both
+//! depend only on whether a key was *ever* allowed to write the event. That is monotonic, so a replica never needs a
+//! pruned event again.
 
 mod proof;
 mod revocation;
@@ -54,15 +54,15 @@ pub enum Enrolment {
     Site {
         /// The site's namespace.
         namespace: String,
-        /// The site.
+        /// The site's name.
         site: String,
-        /// The node.
+        /// The node's name within the site.
         node: String,
     },
 }
 
 impl Enrolment {
-    /// Returns the scope of the enrolling document.
+    /// Returns the scope of the document that records this enrolment.
     fn scope(&self) -> Scope {
         match self {
             Self::Hub { .. } => Scope::fleet(),
@@ -82,7 +82,7 @@ impl Enrolment {
                 Kind::App | Kind::Release | Kind::Entry | Kind::ContentQuota => true,
             },
             Self::Site { namespace, site, .. } => {
-                // The programs of a site share one collection, which has the site's name.
+                // The applications of a site share one collection of entries, named after the site.
                 (document.is_site_written() || document.kind() == Kind::Entry)
                     && document.namespace() == namespace
                     && document.owner() == Some(site)
@@ -91,41 +91,41 @@ impl Enrolment {
     }
 }
 
-/// The content of a statement about a key.
+/// What a [`KeyStatement`] asserts about a key: enrolment or revocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Claim {
     /// The key is enrolled for a role.
     Enrolled(Enrolment),
-    /// The key is revoked, in one event or in this part of a revocation.
+    /// The key is revoked. Carries the whole revocation, or one part of a multi-part revocation.
     Revoked(Revoked),
 }
 
-/// One event's statement about one key, whether it counts or not.
+/// An enrolment or revocation of one key by one event, which may or may not be in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statement {
-    /// The key.
+    /// The key that is enrolled or revoked.
     pub key: Author,
-    /// The content of the statement.
+    /// Whether the key is enrolled or revoked, with the details.
     pub claim: Claim,
-    /// Author and boot of the event.
+    /// Chain (author and writer epoch) of the event that made the statement.
     pub chain: ChainId,
-    /// Place of the event in its chain.
+    /// Sequence number of that event in its chain.
     pub seq: u64,
 }
 
-/// The first place of each chain with a statement.
+/// The events that made an enrolment: each chain, with the first sequence number at which it did.
 type Sources = Vec<(ChainId, u64)>;
 
 /// The enrolled keys of a fleet, their revocations, and the chains that fork.
 #[derive(Debug, Clone)]
 pub struct Authority {
     fleet: FleetId,
-    /// Both lists are sorted. Nearly all have one element, for which a tree would take 2 KB.
+    /// Enrolments by key, as sorted vectors: nearly all have one element, for which a B-tree would take 2 KB.
     enrolments: BTreeMap<Author, Vec<(Enrolment, Sources)>>,
     revocations: BTreeMap<Author, Revocations>,
-    /// The first forked place of each chain.
+    /// The lowest forked sequence number of each forked chain.
     forks: BTreeMap<Scope, BTreeMap<ChainId, u64>>,
-    /// Events after a fork that stand because a revocation names the last of them.
+    /// Events after a fork that stay valid because a revocation pins the last of them by id.
     branches: BTreeMap<Scope, BTreeMap<ChainId, Branch>>,
     version: u64,
 }
@@ -140,12 +140,12 @@ impl Authority {
         Self { fleet, enrolments, revocations, forks, branches, version: 0 }
     }
 
-    /// Returns whether an entitled key has enrolled this one, revoked or not.
+    /// Returns whether this key was ever enrolled by an authorised issuer, ignoring revocations.
     pub fn is_enrolled(&self, author: &Author) -> bool {
         self.is_fleet(author) || self.enrolments(author).next().is_some()
     }
 
-    /// Returns the roles for which an entitled key has enrolled this one, revoked or not.
+    /// Returns the roles for which an authorised issuer ever enrolled this key, ignoring revocations.
     pub fn enrolments(&self, author: &Author) -> impl Iterator<Item = &Enrolment> {
         let said = self.enrolments.get(author).into_iter().flatten();
         said.filter(|(enrolment, sources)| {
@@ -154,7 +154,8 @@ impl Authority {
         .map(|(enrolment, _)| enrolment)
     }
 
-    /// Returns the key's present roles.
+    /// Returns the key's enrolments that are in force, that is, not invalidated by a fork or by the issuer's
+    /// revocation.
     pub fn counted(&self, author: &Author) -> impl Iterator<Item = &Enrolment> {
         let said = self.enrolments.get(author).into_iter().flatten();
         said.filter(|(enrolment, sources)| self.counts(author, enrolment, sources))
@@ -166,7 +167,7 @@ impl Authority {
         self.enrolments.keys().flat_map(|author| self.enrolments(author).map(move |what| (author, what)))
     }
 
-    /// Returns the part of [`Authority::enrolled`] that names hubs, each key with its hub's name.
+    /// Returns the key and name of every hub that was ever enrolled, including revoked ones.
     pub fn hubs(&self) -> impl Iterator<Item = (&Author, &str)> {
         let named = self
             .enrolments
@@ -180,7 +181,7 @@ impl Authority {
         })
     }
 
-    /// Returns whether any event revokes a key. Without one, no key is revoked or disowned.
+    /// Returns whether any revocation is recorded. If not, no key is revoked or has lost its enrolment.
     pub fn has_revocations(&self) -> bool {
         !self.revocations.is_empty()
     }
@@ -190,7 +191,7 @@ impl Authority {
         self.revocations_of(author).is_some_and(|said| said.any(|place| self.may_revoke(place)))
     }
 
-    /// Returns the effective events that revoke a key, including parts of a revocation.
+    /// Returns the positions of the events that revoke a key, for all complete revocations in force.
     pub(crate) fn revoking(&self, author: &Author) -> BTreeSet<Place> {
         self.revocations_of(author)
             .map_or_else(BTreeSet::new, |said| said.counted(|place| self.may_revoke(place)))
@@ -201,8 +202,7 @@ impl Authority {
         self.revocations_of(author).map_or_else(Vec::new, |said| said.proofs(|place| self.may_revoke(place)))
     }
 
-    /// Returns whether a key lost its enrolment because a revocation of its issuer withdrew every enrolling
-    /// event.
+    /// Returns whether a key lost its enrolment because its issuer's revocation invalidated every enrolling event.
     pub fn is_disowned(&self, author: &Author) -> bool {
         let said = self.enrolments.get(author).into_iter().flatten();
         let mut enrolled = said.flat_map(|(enrolment, sources)| {
@@ -219,26 +219,24 @@ impl Authority {
         self.is_fleet(author) || self.is_known_hub(author)
     }
 
-    /// Returns whether a key ended with a decommissioned site.
+    /// Returns whether a key was revoked by a tombstone of the site with this scope.
     pub fn is_ended(&self, author: &Author, scope: &Scope) -> bool {
         let mut said = self.revocations.get(author).into_iter().flat_map(Revocations::places);
         said.any(|(chain, _)| marked_era(scope, &chain.boot) > 0)
     }
 
-    /// Returns whether the author's present enrolment allows a document. Ignores a revocation of the author
+    /// Returns whether an enrolment in force lets the author write a document. Ignores a revocation of the author
     /// itself.
     pub fn allows(&self, author: &Author, document: &Document) -> bool {
         self.is_fleet(author) || self.counted(author).any(|enrolment| enrolment.permits(document))
     }
 
-    /// Returns whether the author ever had an enrolment that allows a document. A result of true never
-    /// changes.
+    /// Returns whether the author was ever enrolled with permission to write a document. Once true, it stays true.
     pub fn could_write(&self, author: &Author, document: &Document) -> bool {
         self.is_fleet(author) || self.enrolments(author).any(|enrolment| enrolment.permits(document))
     }
 
-    /// Returns whether the author ever had an enrolment that allows any document of a scope. A result of true
-    /// never changes.
+    /// Returns whether the author was ever enrolled with permission to write in a scope. Once true, it stays true.
     pub fn could_write_in(&self, author: &Author, scope: &Scope) -> bool {
         let permits = |enrolment: &Enrolment| match enrolment {
             Enrolment::Hub { .. } => true,
@@ -247,7 +245,7 @@ impl Authority {
         self.is_fleet(author) || self.enrolments(author).any(permits)
     }
 
-    /// Returns the effect of an event. It depends only on the statements and forks in the set.
+    /// Returns whether an event takes effect, given the recorded enrolments, revocations and forks.
     pub fn effect_of(&self, event: &Event) -> Effect {
         let header = event.header();
         let branch = || self.branch(&header.document.scope(), &header.chain);
@@ -259,11 +257,10 @@ impl Authority {
         }
     }
 
-    /// Returns the effect of an event from its header alone, with one limitation.
+    /// Returns whether an event takes effect, judging by its header alone.
     ///
-    /// A header cannot tell two branches of a fork apart. Every event after a fork is therefore
-    /// [`Effect::Forked`] here, even one that a revocation lets stand. [`Authority::effect_of`] handles
-    /// those.
+    /// A header cannot distinguish the branches of a fork, so every event after a fork is [`Effect::Forked`] here, even
+    /// one that a revocation pins as valid. [`Authority::effect_of`] handles that case.
     pub fn effect(&self, header: &Header) -> Effect {
         let is_beyond_fork =
             || self.is_beyond_fork(&header.document.scope(), &header.chain, header.author_seq);
@@ -278,7 +275,7 @@ impl Authority {
     fn effect_before_fork(&self, header: &Header) -> Effect {
         let chain = &header.chain;
         let document = &header.document;
-        // Replicas keep operators' documents as written, so no checkpoint may replace their events.
+        // Operator-written documents keep their full history, so a checkpoint of one is invalid.
         let is_false_checkpoint =
             header.extensions.contains_key(&EXTENSION_CHECKPOINT) && !document.is_site_written();
         if is_false_checkpoint || !self.could_write(&chain.author, document) {
@@ -289,37 +286,36 @@ impl Authority {
         if counts { Effect::Effective } else { Effect::Withdrawn }
     }
 
-    /// Returns the first forked place of a chain, if any.
+    /// Returns the lowest sequence number at which a chain forks, if any.
     pub fn fork(&self, scope: &Scope, chain: &ChainId) -> Option<u64> {
         self.forks.get(scope)?.get(chain).copied()
     }
 
-    /// Returns whether a chain of a scope forks.
+    /// Returns whether any chain of a scope has forked.
     pub(crate) fn has_forks(&self, scope: &Scope) -> bool {
         self.forks.get(scope).is_some_and(|chains| !chains.is_empty())
     }
 
-    /// Returns every forked chain with its first forked place.
+    /// Iterates over the forked chains, each with its lowest forked sequence number.
     pub fn forks(&self) -> impl Iterator<Item = (&Scope, &ChainId, u64)> {
         self.forks
             .iter()
             .flat_map(|(scope, chains)| chains.iter().map(move |(chain, seq)| (scope, chain, *seq)))
     }
 
-    /// Returns a version that grows with every change. While it stays equal, the effect of events stays equal
-    /// too.
+    /// Returns a counter that increases on every change. Cached event effects stay valid while it is unchanged.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Records a fork of a chain. Only the first forked place matters.
+    /// Records that a chain forks at `seq`. Only the lowest such sequence number is kept.
     pub fn note_fork(&mut self, scope: &Scope, chain: ChainId, seq: u64) {
         self.version += 1;
         let first = self.forks.entry(scope.clone()).or_default().entry(chain).or_insert(seq);
         *first = seq.min(*first);
     }
 
-    /// Removes the fork of a chain that the replica no longer holds.
+    /// Removes the recorded fork of a chain that the replica no longer stores.
     pub fn forget_fork(&mut self, scope: &Scope, chain: &ChainId) {
         let chains = self.forks.get_mut(scope);
         self.version += u64::from(chains.is_some_and(|chains| chains.remove(chain).is_some()));
@@ -363,7 +359,7 @@ impl Authority {
         }
     }
 
-    /// Removes a statement whose event the replica no longer holds.
+    /// Removes a statement whose event the replica no longer stores.
     pub fn remove(&mut self, statement: &Statement) {
         self.version += 1;
         let Statement { key, claim, chain, seq } = statement;
@@ -388,14 +384,14 @@ impl Authority {
         }
     }
 
-    /// Returns a key and all keys whose enrolment depends on it.
+    /// Returns `key` and, transitively, every key that it enrolled or revoked.
     ///
-    /// A new fact about the key may change the effect of all their events.
+    /// A new statement about `key` may change the effect of any of their events.
     pub fn resting_on(&self, key: &Author) -> BTreeSet<Author> {
         let mut resting = BTreeSet::new();
         let mut open = vec![*key];
         while let Some(issuer) = open.pop() {
-            // The authority keeps statements only of itself and of hubs.
+            // Only statements issued by the fleet authority or a hub are recorded.
             let has_say = self.is_fleet(&issuer) || self.is_known_hub(&issuer);
             if !resting.insert(issuer) || !has_say {
                 continue;
@@ -428,7 +424,7 @@ impl Authority {
         said.into_iter().any(|(what, _)| matches!(what, Enrolment::Hub { .. }))
     }
 
-    /// Returns whether at least one event with this enrolment of a key counts.
+    /// Returns whether at least one of the events that made this enrolment is still valid.
     fn counts(&self, key: &Author, enrolment: &Enrolment, sources: &Sources) -> bool {
         let scope = enrolment.scope();
         sources.iter().any(|(chain, seq)| {
@@ -443,9 +439,9 @@ impl Authority {
         })
     }
 
-    /// Returns whether a key counts as a hub's.
+    /// Returns whether a key has a hub enrolment in force.
     ///
-    /// The answer depends only on statements of the fleet's authority, so the recursion always ends.
+    /// This depends only on statements of the fleet authority, so the mutual recursion terminates.
     fn is_hub(&self, author: &Author) -> bool {
         let said = self.enrolments.get(author).into_iter().flatten();
         said.filter(|(what, _)| matches!(what, Enrolment::Hub { .. }))
@@ -456,7 +452,7 @@ impl Authority {
         self.fork(scope, chain).is_some_and(|first| seq >= first)
     }
 
-    /// Returns whether an event lies within every revocation of its author.
+    /// Returns whether an event stays valid under every revocation of its author.
     fn stands(&self, chain: &ChainId, scope: &Scope, seq: u64) -> bool {
         let said = self.revocations_of(&chain.author);
         said.is_none_or(|said| said.let_stand((scope, &chain.boot, seq), |place| self.may_revoke(place)))
@@ -468,15 +464,16 @@ impl Authority {
         self.revocations.get(author).filter(|_| !self.is_fleet(author))
     }
 
-    /// Returns whether an event that revokes a key counts.
+    /// Returns whether a revocation event is in force: the fleet authority wrote it, before any fork of its chain.
     fn may_revoke(&self, (chain, seq): &(ChainId, u64)) -> bool {
         // This runs for each event of a revoked key, and forks are rare.
         let is_beyond = || !self.forks.is_empty() && self.is_beyond_fork(&Scope::fleet(), chain, *seq);
         self.is_fleet(&chain.author) && !is_beyond()
     }
 
-    /// Returns an event's statements about keys, whether they count or not. An author without that right
-    /// makes none.
+    /// Extracts the enrolments and revocations that an event makes, whether or not they are in force.
+    ///
+    /// Returns none if the event's author is not allowed to issue them.
     pub fn statements(&self, event: &Event) -> Vec<Statement> {
         match self.decommission(event) {
             Some(record) => record.statements(event),
@@ -503,7 +500,7 @@ impl Authority {
                 let enrolment = Enrolment::Hub { name: document.name().to_owned() };
                 (enrolled_key(event)?, Claim::Enrolled(enrolment))
             }
-            // Statements of authors without the right to enrol would only take memory.
+            // Statements from unauthorised issuers are ignored, because they would only waste memory.
             Kind::Member if is_fleet || self.is_known_hub(&chain.author) => {
                 let (site, node) = document.name().split_once('.')?;
                 let namespace = document.namespace().to_owned();

@@ -1,13 +1,13 @@
-//! Named capabilities, by which the nodes of a mixed fleet tell each other which features they implement.
+//! Feature negotiation between nodes that run different releases.
 //!
-//! A node announces its set in the handshake of each session, and in its replicated status for nodes that it never
-//! talks to. Releases 0.1.0 and 0.2.0 announce none, so readers infer [`Capabilities::NONE`] or
+//! A node announces its capabilities in each session handshake, and in its replicated status for nodes that it never
+//! connects to. Releases 0.1.0 and 0.2.0 announce none, so readers infer [`Capabilities::NONE`] or
 //! [`Capabilities::V0_2`] for them. To add a feature that older nodes must not see, add a [`Capability`] with the next
 //! free number.
 
 use std::fmt;
 
-/// A feature that some releases lack. Its number is its bit in the handshake, and its name stands in statuses.
+/// A feature that some releases lack. Its discriminant is its bit in the handshake, and statuses list it by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Capability {
@@ -23,9 +23,9 @@ pub enum Capability {
     Entries = 4,
     /// Serves the content of releases on a separate stream. Since 0.2.0.
     Blobs = 5,
-    /// Gives concurrent transactions of embedded stores one order in all entries. Since 0.3.0.
+    /// Orders concurrent transactions of embedded stores identically across all their entries. Since 0.3.0.
     Transactions = 6,
-    /// Accepts snapshots and gaps in scopes of entries, and drops what a trim covers. Since 0.3.0.
+    /// Accepts snapshots and gaps in scopes of entries, and drops trimmed history. Since 0.3.0.
     Retention = 7,
     /// Sends an embedded store only the spaces that its invitation names. Since 0.3.0.
     SpaceRights = 8,
@@ -45,7 +45,7 @@ impl Capability {
         Self::Transactions,
     ];
 
-    /// Returns the name, which never changes.
+    /// Returns the stable name under which statuses list this capability.
     pub fn name(self) -> &'static str {
         match self {
             Self::CompleteStates => "complete-states",
@@ -77,12 +77,12 @@ impl fmt::Display for Capability {
 pub struct Capabilities(u64);
 
 impl Capabilities {
-    /// The set of release 0.1.0.
+    /// The capabilities of release 0.1.0.
     pub const NONE: Self = Self(0);
-    /// The set of release 0.2.0.
+    /// The capabilities of release 0.2.0.
     pub const V0_2: Self =
         Self::of(&[Capability::Blobs, Capability::ClusterObjects, Capability::Entries, Capability::Rollouts]);
-    /// The set of this release.
+    /// The capabilities of this release.
     pub const CURRENT: Self = Self::of(Capability::ALL);
 
     const fn of(capabilities: &[Capability]) -> Self {

@@ -1,24 +1,21 @@
-//! Documents: a replica's knowledge of one document name, as registers with all concurrent values.
+//! The document CRDT: a map from JSON pointers to multi-value registers.
 //!
-//! A [`DocumentState`] depends only on a set of events. Equal sets give equal states, whatever the order of
-//! arrival. Two algorithms compute it, and a property test holds them equal:
+//! A [`DocumentState`] is a function of a set of events, independent of their arrival order. Two algorithms compute it,
+//! and a property test checks that they agree:
 //!
-//! - [`DocumentState::apply`] updates the registers directly, in microseconds. It needs an event that has
-//!   seen all others: its dependencies are exactly the heads.
-//! - [`DocumentState::rebuild`] handles every other event. It executes all events, each at its own
-//!   dependencies. Automerge merges checkpoints and very wide histories, and ancestry decides the others.
+//! - [`DocumentState::apply`] is the fast path, which updates the registers in place in microseconds. It requires an
+//!   event that causally follows all others: its dependencies are exactly the current heads.
+//! - [`DocumentState::rebuild`] handles every other case by replaying all events in causal order. It uses vector
+//!   clocks, or automerge for histories with checkpoints or many concurrent branches.
 //!
 //! Entries of embedded stores also have an incremental algorithm for concurrent events, in `document/entry.rs`.
 //!
-//! A register holds one JSON value. An event supersedes the values that its author had seen in a register it
-//! writes. Values that no such event has superseded remain side by side. Removals that have not seen them
-//! remain too.
+//! A write supersedes the values of a register that its author had seen. Concurrent values and removals are all
+//! retained. The value with the greatest stamp (Lamport time, event id) wins, and a value wins over a removal. A few
+//! fields use a lattice join instead. The highest incarnation wins as a whole. Invalidated events, and events that this
+//! release cannot apply, serve only as causal dependencies.
 //!
-//! The value with the greatest stamp (`lamport`, id) wins, and a value wins over a removal. A few fields have
-//! a join instead. The highest incarnation wins as a whole. Void events, and events that this software cannot
-//! execute, count only as causes.
-//!
-//! This module uses no disk, clock or network. It does not decide whether an event is a member.
+//! This module uses no disk, clock or network. It does not decide which events a replica accepts.
 
 mod ancestry;
 mod attribution;
@@ -54,9 +51,9 @@ pub(crate) use conflict::{is_empty_map, same_value};
 pub(crate) use coverage::Chains;
 pub use replay::RebuildError;
 
-/// Largest live document: the paths and values of its registers together, in bytes.
+/// Maximum size of a live document in bytes, counting the paths and values of its registers.
 pub const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
-/// Most registers of a live document. The paths and values of more would hardly fit into [`DOCUMENT_BYTES_MAX`].
+/// Maximum number of registers in a live document. More would hardly fit in [`DOCUMENT_BYTES_MAX`].
 pub const DOCUMENT_VALUES_MAX: usize = 16_384;
 /// Path of the register for the whole document. A value there marks the document as deleted.
 pub const DELETED_PATH: &str = "";
@@ -68,13 +65,13 @@ pub enum Effect {
     Effective,
     /// The author was never allowed to write the event. The event stays in the set and changes nothing.
     Void,
-    /// The author was allowed to write the event, but a revocation withdraws it. The event changes nothing.
+    /// The author was allowed to write the event, but a revocation invalidated it. The event changes nothing.
     ///
-    /// A withdrawn checkpoint still covers its events, because replicas may have pruned them.
+    /// A withdrawn checkpoint still compacts the events before it, because replicas may have pruned them.
     Withdrawn,
-    /// The event's chain forks at this event or earlier. The event changes nothing and covers nothing.
+    /// The event is at or after a fork of its chain. It changes nothing and, as a checkpoint, compacts nothing.
     ///
-    /// It counts as a cause only for events that build on it. Replicas need not hold it otherwise.
+    /// Replicas need to store it only if other events depend on it.
     Forked,
 }
 
@@ -84,24 +81,24 @@ impl Effect {
         self == Self::Effective
     }
 
-    /// Returns whether the event covers others if it is a checkpoint.
+    /// Returns whether a checkpoint with this effect replaces the events that it compacts.
     pub fn covers(self) -> bool {
         matches!(self, Self::Effective | Self::Withdrawn)
     }
 }
 
-/// The completeness of a document's history before the given events.
+/// Whether a document's history is complete, or why events may be missing from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Past {
-    /// All events without a covering checkpoint are present. A missing one is an error.
+    /// Every event that is not compacted into a checkpoint is present. A missing one is an error.
     Whole,
-    /// An author retired boots. Their events are gone, even without a covering checkpoint.
+    /// An author fenced old writer epochs. Their events are gone, even if no checkpoint compacted them.
     Closed,
-    /// A trim dropped events of an entry. The latest snapshots with effect stand for them.
+    /// A trim dropped events of an entry. The latest effective snapshots replace them.
     Trimmed,
 }
 
-/// Decides among concurrent values: the greatest stamp wins. It contains no wall-clock time.
+/// The logical timestamp that orders concurrent values: the greatest wins. It contains no wall-clock time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// Lamport time of the event that set the value.
@@ -122,22 +119,22 @@ impl Stamp {
 pub struct Stamped {
     /// The JSON text that the author signed.
     pub value: Arc<str>,
-    /// The event that set it.
+    /// Lamport time and id of the event that set the value.
     pub stamp: Stamp,
 }
 
 /// The author, time and reason of an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Origin {
-    /// Author and boot.
+    /// Author and writer epoch of the event.
     pub chain: ChainId,
-    /// Place in that chain.
+    /// Sequence number of the event in its chain.
     pub author_seq: u64,
-    /// The author's clock, for people.
+    /// The author's wall-clock time in milliseconds since 1970, for display.
     pub time_ms: u64,
-    /// The person or program that the author wrote for.
+    /// The user or service account on whose behalf the author wrote the event.
     pub by: Arc<str>,
-    /// The reason in that person's words.
+    /// The free-text reason that the user gave for the change.
     pub reason: Arc<str>,
     /// Lamport time of the event.
     pub lamport: u64,
@@ -157,7 +154,7 @@ impl Origin {
     }
 }
 
-/// The effects of applying one event.
+/// How applying one event changed a document.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Applied {
     /// Registers, incarnation or deletion may have changed.
@@ -168,12 +165,12 @@ pub struct Applied {
     pub deleted: bool,
 }
 
-/// The size of a document's history: its events without a covering checkpoint.
+/// The size of a document's retained history: the events that no checkpoint has compacted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Kept {
     /// Number of events, including the newest checkpoint.
     pub events: u64,
-    /// Their bytes: see [`Event::bytes`].
+    /// Total size of these events, as measured by [`Event::bytes`].
     pub bytes: u64,
 }
 
@@ -184,42 +181,41 @@ impl Kept {
     }
 }
 
-/// The event is concurrent with others that the registers show, so registers alone are not enough to apply
-/// it.
+/// Error of [`DocumentState::apply`]: the event is concurrent with earlier ones, so it cannot be applied in place.
 ///
 /// The caller must rebuild the state from all events. The state is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the event is concurrent with what the document shows")]
+#[error("the event is concurrent with the document's state and needs a rebuild")]
 pub struct NeedsHistory;
 
-/// A replica's knowledge of one document name: registers with all concurrent values, heads and provenance.
+/// The CRDT state of one document: its registers with all concurrent values, its causal heads, and provenance.
 ///
 /// Equal sets of events give equal states, even after a round trip through storage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DocumentState {
-    /// Events without dependents in ascending order, void ones included.
+    /// Ids of the events that no other event depends on, in ascending order, including invalidated ones.
     heads: Vec<EventId>,
     /// Greatest Lamport time of all events.
     lamport: u64,
-    /// Greatest `author_seq` of each chain in this document, in the order of the chains.
+    /// Greatest `author_seq` of each chain in this document, sorted by chain.
     seen: Chains,
-    /// Events that checkpoints cover.
+    /// For each chain, the sequence number up to which checkpoints have compacted its events.
     covered: Chains,
-    /// Size of the events that no checkpoint covers.
+    /// Size of the events that no checkpoint has compacted.
     kept: Kept,
     needs_version: Option<u32>,
     incarnation: u32,
-    /// Least and greatest stamp among the executed events of this incarnation.
+    /// Least and greatest stamp among the applied events of this incarnation.
     first: Option<Stamp>,
     last: Option<Stamp>,
-    /// Number of executed events of this incarnation, except `first`, that wrote under `/spec`.
+    /// Number of applied events of this incarnation, except `first`, that wrote under `/spec`.
     spec_changes: u64,
     /// Values by path, winner first. No list is empty.
     registers: BTreeMap<Arc<str>, Vec<Stamped>>,
-    /// Removals that lost to an unseen value of their register, greatest stamp first. No list is empty.
+    /// Removals that lost to a concurrent value, by path, greatest stamp first. No list is empty.
     removals: BTreeMap<Arc<str>, Vec<Stamp>>,
-    /// Origins of the events behind values, removals, `first` and `last`. Most documents have few, and a node of
-    /// unboxed ones would take 2 KB.
+    /// Provenance of the events that values, removals, `first` and `last` refer to. Boxed because most documents have
+    /// few, and a B-tree node of unboxed ones would take 2 KB.
     origins: BTreeMap<EventId, Box<Referred>>,
 }
 
@@ -240,12 +236,12 @@ impl Referred {
 }
 
 impl DocumentState {
-    /// Returns the state of a name without events.
+    /// Returns the state of a document that has no events.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns whether checkpoints cover some of the document's events.
+    /// Returns whether any of the document's events have been compacted into a checkpoint.
     pub(crate) fn is_covering(&self) -> bool {
         !self.covered.entries().is_empty()
     }
@@ -255,7 +251,7 @@ impl DocumentState {
         &self.heads
     }
 
-    /// Returns the present incarnation, or 0 before the first effective event.
+    /// Returns the current incarnation, or 0 before the first effective event.
     pub fn incarnation(&self) -> u32 {
         self.incarnation
     }
@@ -275,7 +271,7 @@ impl DocumentState {
         self.incarnation > 0 && !self.is_deleted()
     }
 
-    /// Returns the schema version needed to execute all events, if this software is too old.
+    /// Returns the schema version needed to apply all events, if this release is too old for some of them.
     pub fn needs_version(&self) -> Option<u32> {
         self.needs_version
     }
@@ -310,16 +306,17 @@ impl DocumentState {
         self.removals.get(path).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether a write may have lost to a concurrent one, including the removal of a map that another has filled.
+    /// Returns whether a write may have lost to a concurrent one, including the removal of a map that another write
+    /// filled.
     ///
-    /// It also holds while a head may be an edit of an earlier incarnation, which leaves no trace in the registers.
+    /// Also true while a head may be an edit of an earlier incarnation, which leaves no trace in the registers.
     pub(crate) fn is_contested(&self) -> bool {
         (self.incarnation > 1 && self.heads.len() > 1)
             || !self.removals.is_empty()
             || !self.conflicts().is_empty()
     }
 
-    /// Returns the origin of the first or last event, or of one behind a present value or removal.
+    /// Returns an event's provenance, if it is the first or last event, or wrote a current value or removal.
     pub fn origin(&self, id: &EventId) -> Option<&Origin> {
         self.origins.get(id).map(|referred| &referred.origin)
     }
@@ -335,25 +332,24 @@ impl DocumentState {
         self.last
     }
 
-    /// Returns the latest time of the events behind values, removals, `first` and `last`, in milliseconds
-    /// since 1970.
+    /// Returns the latest wall-clock time, in milliseconds since 1970, among the events whose provenance is retained.
     pub fn latest_ms(&self) -> u64 {
         self.times_ms().max().unwrap_or(0)
     }
 
-    /// Returns the times of these events.
+    /// Iterates over the wall-clock times of the events whose provenance is retained.
     pub(crate) fn times_ms(&self) -> impl Iterator<Item = u64> {
         self.origins.values().map(|referred| referred.origin.time_ms)
     }
 
-    /// Returns the greatest `author_seq` of each chain in this document, in the order of the chains.
+    /// Returns the greatest `author_seq` of each chain in this document, sorted by chain.
     ///
-    /// A checkpoint of the present state covers these events.
+    /// A checkpoint of the current state compacts the events up to these sequence numbers.
     pub fn seen(&self) -> &[(ChainId, u64)] {
         self.seen.entries()
     }
 
-    /// Returns the size of the events that no checkpoint covers.
+    /// Returns the number and size of the events that no checkpoint has compacted.
     pub fn kept(&self) -> Kept {
         self.kept
     }
@@ -367,7 +363,7 @@ impl DocumentState {
         self.registers().map(register).sum()
     }
 
-    /// Returns whether a checkpoint covers this event. The replica must never accept such an event again.
+    /// Returns whether a checkpoint has compacted this event. The replica must never accept such an event again.
     pub fn covers(&self, chain: &ChainId, author_seq: u64) -> bool {
         self.covered.reaches(chain, author_seq)
     }
@@ -377,12 +373,11 @@ impl DocumentState {
         self.seen.reaches(chain, author_seq)
     }
 
-    /// Applies an event that has seen all others: its dependencies are exactly the heads, or it starts the
-    /// document.
+    /// Applies, in place, an event whose dependencies are exactly the current heads, or the document's first event.
     ///
-    /// Costs the size of the event, not of the state. The caller must pass each event once. Covered events
-    /// have no effect. A checkpoint must agree with the state to be applied in this way. On error the state
-    /// is unchanged.
+    /// The cost is proportional to the size of the event, not of the state. The caller must pass each event once.
+    /// Already compacted events are ignored. A checkpoint is accepted only if it equals the current state. On error the
+    /// state is unchanged.
     pub fn apply(&mut self, event: &Event, effect: Effect) -> Result<Applied, NeedsHistory> {
         let header = event.header();
         if self.covers(&header.chain, header.author_seq) {
@@ -395,8 +390,7 @@ impl DocumentState {
         if header.dependencies != self.heads || precedes_first || is_general {
             return Err(NeedsHistory);
         }
-        // A checkpoint that disagrees with the state replaces the events that it covers, which needs a
-        // rebuild.
+        // A checkpoint that differs from the state overrides the events that it compacts, which needs a rebuild.
         if let Role::Checkpoint(checkpoint) = &role {
             let agrees = Checkpoint::of(self).is_ok_and(|own| own == **checkpoint);
             if !agrees || header.lamport <= self.lamport {
@@ -404,7 +398,7 @@ impl DocumentState {
             }
             self.covered = self.seen.clone();
             self.kept = Kept::default();
-            // The checkpoint has seen the lost removals and does not carry them.
+            // A checkpoint supersedes the losing removals and does not record them.
             let lost = std::mem::take(&mut self.removals);
             lost.into_values().flatten().for_each(|stamp| self.release(stamp));
         }
@@ -415,16 +409,16 @@ impl DocumentState {
         Ok(Applied { changed, created: live && !was_live, deleted: was_live && self.is_deleted() })
     }
 
-    /// Rebuilds the state from all events of one document, in any order.
+    /// Rebuilds the state from all events of one document, given in any order.
     ///
-    /// The result depends only on the set. Duplicates, and events that a checkpoint in the set covers, change
-    /// nothing. Costs some microseconds an event. With a checkpoint, each place where branches part or meet
-    /// adds up to 0.5 ms. Callers should therefore rebuild once for many events.
+    /// Duplicates, and events that a checkpoint in the set has compacted, are ignored. Costs a few microseconds per
+    /// event. With a checkpoint, each point where branches diverge or merge adds up to 0.5 ms, so callers should
+    /// rebuild once per batch of events.
     pub fn rebuild<'a>(events: impl IntoIterator<Item = (&'a Event, Effect)>) -> Result<Self, RebuildError> {
         replay::rebuild(events, Past::Whole)
     }
 
-    /// Rebuilds the state of a document whose history may lack events that others build on: see [`Past`].
+    /// Rebuilds the state from a history that may lack some dependencies: see [`HistoryCompleteness`].
     pub fn rebuild_from<'a>(
         past: Past,
         events: impl IntoIterator<Item = (&'a Event, Effect)>,
@@ -435,8 +429,7 @@ impl DocumentState {
         }
     }
 
-    /// Returns the earliest start among an author's boots from before a time that wrote uncovered events
-    /// here.
+    /// Returns the start time of the author's oldest writer epoch before `time_ms` that has uncompacted events here.
     pub(crate) fn uncovered_before(&self, author: &Author, time_ms: u64) -> Option<u64> {
         let uncovered = self.seen.entries().iter().filter(|(chain, seq)| {
             chain.author == *author && chain.started_before(time_ms) && !self.covered.reaches(chain, *seq)
@@ -444,7 +437,7 @@ impl DocumentState {
         uncovered.filter_map(|(chain, _)| chain.boot.started_ms()).min()
     }
 
-    /// Returns a checkpoint of the present state, or `None` if nothing had effect yet.
+    /// Returns a checkpoint of the current state, or `None` if no event has taken effect yet.
     pub(crate) fn to_checkpoint(&self) -> Option<Checkpoint> {
         let first = self.first?;
         let values = self.registers.values().flatten().map(|stamped| stamped.stamp.id);
@@ -460,13 +453,13 @@ impl DocumentState {
         })
     }
 
-    /// Adds an event to heads, clocks and chains.
+    /// Makes an event the only head, and updates the causal metadata for it.
     fn enter(&mut self, event: &Event, role: &Role) {
         self.heads = vec![event.id()];
         self.count(event, role);
     }
 
-    /// Adds an event to clocks and chains.
+    /// Updates the Lamport clock, the per-chain sequence numbers and the history size for an event.
     fn count(&mut self, event: &Event, role: &Role) {
         let header = event.header();
         self.lamport = self.lamport.max(header.lamport);
@@ -477,7 +470,8 @@ impl DocumentState {
         }
     }
 
-    /// Returns the events that need an origin, each with its number of values and removals.
+    /// Returns the events whose provenance must be retained, each with the number of values and removals that refer to
+    /// it.
     fn references(&self) -> BTreeMap<EventId, u32> {
         let ends = self.first.into_iter().chain(self.last);
         let mut values: BTreeMap<EventId, u32> = ends.map(|stamp| (stamp.id, 0)).collect();
@@ -488,7 +482,8 @@ impl DocumentState {
         values
     }
 
-    /// Executes an event that has seen all registers. Returns whether it changed them.
+    /// Applies the operations of an event that causally follows all others. Returns whether the registers may have
+    /// changed.
     fn execute(&mut self, event: &Event, role: &Role, stamp: Stamp) -> bool {
         let incarnation = event.header().incarnation;
         if !role.is_executed() || incarnation < self.incarnation {
@@ -543,7 +538,7 @@ impl DocumentState {
         }
     }
 
-    /// Drops the references of a register's superseded values and of the removals beside them.
+    /// Releases the origin references of a register's superseded values and losing removals.
     fn release_all(&mut self, path: &str, superseded: Vec<Stamped>) {
         let removals = self.removals.remove(path).unwrap_or_default();
         superseded.into_iter().for_each(|stamped| self.release(stamped.stamp));

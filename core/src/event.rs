@@ -1,11 +1,11 @@
 //! Events: one commit to one document by one author.
 //!
-//! An event is immutable. Its id is a hash of its header, which includes a hash of its operations. The id
-//! does not cover the signature. Authors sign groups of ids: see [`crate::event::record::group`]. A bad
-//! signature condemns that copy and its sender, never the id.
+//! An event is immutable. Its id is a hash of its header and operations, and does not include the signature. Authors
+//! sign groups of ids: see [`crate::event::record::group`]. A bad signature discredits that copy and its sender, never
+//! the event id.
 //!
-//! This module defines the hashed encoding. Nodes store and send the group encoding, and rebuild the hashed
-//! bytes from it.
+//! This module defines the encoding that is hashed. Nodes store and send the group encoding, from which they rebuild
+//! the hashed bytes.
 
 pub mod codec;
 pub mod pack;
@@ -27,74 +27,74 @@ use crate::name::Document;
 
 /// The schema version that this software writes.
 pub const SCHEMA_VERSION: u32 = 1;
-/// Largest encoding of an event's operations, in bytes.
+/// Maximum size in bytes of an event's encoded operations.
 pub const EVENT_BYTES_MAX: usize = 64 * 1024;
-/// Most operations of one event.
+/// Maximum number of operations in one event.
 pub const OPERATIONS_MAX: usize = 4_096;
-/// Largest JSON text of one value, in bytes.
+/// Maximum size in bytes of one value's JSON text.
 pub const VALUE_BYTES_MAX: usize = 32 * 1024;
-/// Longest path, in bytes.
+/// Maximum length of a register path in bytes.
 pub const PATH_BYTES_MAX: usize = 512;
-/// Deepest nesting of a path, and of a value.
+/// Maximum nesting depth of a path, and of a value.
 pub const DEPTH_MAX: usize = 32;
-/// Most dependencies of one event.
+/// Maximum number of dependencies of one event.
 pub const DEPENDENCIES_MAX: usize = 256;
-/// Longest `by` or `reason`, in bytes.
+/// Maximum length in bytes of a header's `by` or `reason`.
 pub const NOTE_BYTES_MAX: usize = 1_024;
 /// Largest Lamport time. A million events a second would take nine years to reach it.
 pub const LAMPORT_MAX: u64 = 1 << 48;
-/// Most bytes of an event's extensions together.
+/// Maximum total size in bytes of an event's header extensions.
 pub const EXTENSION_BYTES_MAX: usize = 64 * 1024;
 
 /// Extension that makes an event a checkpoint: see [`crate::document::checkpoint`].
 pub const EXTENSION_CHECKPOINT: u32 = 1;
 /// Extension that makes an event a site tombstone: see [`crate::authority::site_tombstone`].
 pub const EXTENSION_DECOMMISSION: u32 = 2;
-/// Extension that makes an event continue the write of the event before it in its chain. It is empty.
+/// Empty extension that marks an event as a continuation of the previous event in its chain.
 ///
-/// A write that is too large for one event becomes several. Its first event names it: see
+/// A write that is too large for one event is split into several, and is identified by the first: see
 /// [`crate::replica::whole_writes`].
 pub const EXTENSION_CONTINUATION: u32 = 3;
-/// Extension that holds the [`Batch`] of a write.
+/// Extension that holds the [`BatchId`] of a write.
 pub const EXTENSION_BATCH: u32 = 4;
 /// Extension that holds the [`transaction::TransactionMark`] of an entry's event.
 pub const EXTENSION_TRANSACTION: u32 = 5;
 /// Extension that makes an event a snapshot of an entry: see [`Event::is_snapshot`].
 pub const EXTENSION_SNAPSHOT: u32 = 6;
-/// Extension of an event that creates an entry again. It is empty.
+/// Empty extension that marks an event as recreating a deleted entry.
 ///
-/// Once a trim has dropped the deletion, nothing else tells such an event from an edit of the dropped entry.
+/// Once a trim has dropped the deletion, nothing else distinguishes such an event from an edit of the dropped entry.
 pub const EXTENSION_CREATION: u32 = 7;
-/// Extension of a write to an entry, with the first four bytes of the id of each event whose value or removal it overwrites.
+/// Extension that lists the events whose values or removals a write to an entry overwrites, by 4-byte id prefix.
 ///
-/// Once a trim has dropped the event's dependencies, nothing else tells what it had seen from what was concurrent.
+/// Once a trim has dropped the event's dependencies, nothing else distinguishes those events from concurrent ones.
 pub const EXTENSION_OVERWRITES: u32 = 8;
 
-/// Random bytes that all writes of one command share. They let an operator take the command back as a whole.
+/// A random id shared by all writes of one command, so that an operator can revert the command as a whole.
 pub type Batch = [u8; 8];
 
-/// A chain: the events of one author and boot within a scope.
+/// Identifies a chain within a scope: the hash-linked events that one author wrote in one writer epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChainId {
     /// The key that signed the events.
     pub author: Author,
-    /// The author's boot.
+    /// The writer epoch: one run of the author's process.
     pub boot: Boot,
 }
 
 impl ChainId {
-    /// Returns the pseudo-chain of an author's boot retirement: see
+    /// Returns the pseudo-chain under which an author's epoch fence is listed: see
     /// [`crate::event::record::boot_retirement`].
     pub fn closing(author: Author) -> Self {
         Self { author, boot: Boot::CLOSING }
     }
 
-    /// Returns whether this is the pseudo-chain of a boot retirement.
+    /// Returns whether this is the pseudo-chain of an epoch fence, rather than a chain of events.
     pub fn is_closing(&self) -> bool {
         self.boot == Boot::CLOSING
     }
 
-    /// Returns whether the chain's boot started before a time and its author can retire it.
+    /// Returns whether the chain's writer epoch can be fenced and started before `time_ms`.
     pub(crate) fn started_before(&self, time_ms: u64) -> bool {
         self.boot.started_ms().is_some_and(|started_ms| started_ms < time_ms)
     }
@@ -103,45 +103,45 @@ impl ChainId {
 /// All parts of an event except its operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
-    /// Version of the rules for reading the event.
+    /// Schema version under which the event must be interpreted.
     pub schema: u32,
     /// The fleet of the event. Nodes of other fleets do not accept it.
     pub fleet: FleetId,
-    /// The document that it changes.
+    /// The document that the event changes.
     pub document: Document,
     /// Incarnation of the document's name: 1 at first, and higher after each re-creation of a deleted
     /// document.
     pub incarnation: u32,
-    /// Author and boot.
+    /// Author and writer epoch of the event.
     pub chain: ChainId,
-    /// Place in the chain, starting at 1 without gaps.
+    /// Sequence number in the chain, starting at 1 and contiguous.
     pub author_seq: u64,
-    /// The previous event of the chain. For the first event of a boot: the last event of the previous boot,
-    /// if any.
+    /// Id of the previous event in the chain. For the first event of a writer epoch, the last event of the previous
+    /// epoch, if any.
     pub previous: Option<EventId>,
-    /// For the first event of a boot: the previous boot, and the `author_seq` of `previous` in it.
+    /// For the first event of a writer epoch: the previous epoch, and the `author_seq` of `previous` in it.
     pub succeeds: Option<(Boot, u64)>,
     /// Heads of the document as the author saw them, in ascending order.
     pub dependencies: Vec<EventId>,
-    /// 1 + the largest Lamport time among the dependencies.
+    /// Lamport time: one more than the greatest among the dependencies.
     pub lamport: u64,
-    /// The author's clock, in milliseconds since 1970. It is for people and never decides a winner.
+    /// The author's wall-clock time in milliseconds since 1970. It is informational and never decides a conflict.
     pub time_ms: u64,
-    /// The person or program that the author wrote for.
+    /// The user or service account on whose behalf the author wrote the event.
     pub by: String,
-    /// The reason in that person's words. It may be empty.
+    /// The free-text reason that the user gave for the change. It may be empty.
     pub reason: String,
     /// Tagged extensions. Nodes keep and relay unknown ones.
     pub extensions: BTreeMap<u32, Vec<u8>>,
 }
 
 impl Header {
-    /// Returns the batch of the write that this event begins, if it has one.
+    /// Returns the id of the batch (one command) that this event's write belongs to, if the header carries one.
     pub fn batch(&self) -> Option<Batch> {
         self.extensions.get(&EXTENSION_BATCH)?.as_slice().try_into().ok()
     }
 
-    /// Returns this header for the first event of a boot that follows no other boot.
+    /// Returns this header without chain links, as the first event of a writer epoch that has no predecessor.
     pub(crate) fn alone(self) -> Self {
         Self { author_seq: 1, previous: None, succeeds: None, ..self }
     }
@@ -162,15 +162,15 @@ pub enum Operation {
         /// RFC 6901 pointer into the resource.
         path: String,
     },
-    /// An operation that writes no register: an [append](Self::appended) to a log, or one of a newer version.
+    /// An operation that writes no register: an [append](Self::appended) to a log, or one from a newer release.
     ///
-    /// Nodes keep and relay it but do not execute it.
+    /// Nodes store and relay it, but do not apply it to the document.
     Unknown {
-        /// Its code.
+        /// The opcode in the encoding.
         code: u8,
-        /// Its path.
+        /// The RFC 6901 pointer that the operation carries.
         path: String,
-        /// Its argument.
+        /// The operation's uninterpreted payload.
         argument: Arc<[u8]>,
     },
 }
@@ -183,7 +183,7 @@ impl Operation {
         }
     }
 
-    /// Returns the bytes of the operation's encoding.
+    /// Returns the encoded size of the operation in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let argument = match self {
             Self::Put { value, .. } => value.len(),
@@ -194,7 +194,7 @@ impl Operation {
     }
 }
 
-/// An event with its id. The id always matches the content.
+/// An immutable change to one document: a header, operations, and an id that is the hash of both.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     header: Header,
@@ -218,10 +218,10 @@ impl Event {
         Ok(Self { operations: decode_operations(operations)?, header, id, bytes })
     }
 
-    /// Joins the events of one write: the first event, with the operations of all.
+    /// Merges the events of a split write into one: the first event's header, with the operations of all.
     ///
-    /// The result is for readers. Its id is that of the first event, and matches no content. No replica executes,
-    /// stores or sends it.
+    /// The result is for display only. It has the first event's id, which does not match its content, so no replica
+    /// applies, stores or sends it.
     pub(crate) fn joined(events: &[Arc<Self>]) -> Self {
         let mut operations: Vec<Operation> =
             events.iter().flat_map(|event| event.operations.iter().cloned()).collect();
@@ -250,7 +250,7 @@ impl Event {
         encode_operations(&self.operations)
     }
 
-    /// Returns the bytes of [`Event::encoded_operations`].
+    /// Returns the length of [`Event::encoded_operations`] in bytes, without encoding them.
     pub(crate) fn operations_bytes(&self) -> usize {
         operations_bytes(&self.operations)
     }
@@ -260,19 +260,19 @@ impl Event {
         self.operations.len() > OPERATIONS_MAX || self.operations_bytes() > EVENT_BYTES_MAX
     }
 
-    /// Returns whether the event continues the write of the event before it in its chain.
+    /// Returns whether the event is a later part of a split write, continuing the previous event in its chain.
     pub fn continues_write(&self) -> bool {
         self.header.extensions.contains_key(&EXTENSION_CONTINUATION)
     }
 
-    /// Returns the bytes of the encoded header and operations.
+    /// Returns the encoded size of the header and operations in bytes.
     ///
-    /// An event that is alone in its group takes about this size in the log.
+    /// An event that is alone in its group takes about this much space in the log.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns whether only a newer version can execute the event. Nodes hold and relay such events too.
+    /// Returns whether only a newer release can apply the event. Nodes still store and relay such events.
     pub fn needs_newer_version(&self) -> bool {
         let is_unknown = |operation: &Operation| matches!(operation, Operation::Unknown { .. });
         self.header.schema > SCHEMA_VERSION || (self.operations.iter().any(is_unknown) && !self.is_append())
@@ -373,7 +373,7 @@ fn encode_operations(operations: &[Operation]) -> Vec<u8> {
     writer.bytes
 }
 
-/// Returns the bytes of the encoding of these operations.
+/// Returns the encoded size of these operations in bytes.
 pub(crate) fn operations_bytes(operations: &[Operation]) -> usize {
     varint_bytes(operations.len() as u64) + operations.iter().map(Operation::bytes).sum::<usize>()
 }

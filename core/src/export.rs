@@ -24,14 +24,14 @@ use changes::{ChangeOperations, ExportedMap};
 
 pub use states::replay;
 
-/// The reason why a document cannot be exported.
+/// Why a document cannot be exported.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExportError {
-    /// The root of an Automerge document is a map, and the value is none. The export is unchanged.
+    /// The value is not a JSON object, as the root of an Automerge document must be. The export is unchanged.
     #[error("only a JSON object can be the root of an Automerge document")]
     NotAnObject,
-    /// The events do not give a state. The states visited so far are valid.
+    /// The document's state cannot be rebuilt from its events. The states visited so far are valid.
     #[error("the history cannot be replayed")]
     Replay(#[source] Box<RebuildError>),
 }

@@ -1,7 +1,7 @@
 //! Identifiers: fixed-size byte strings that print as lower-case hex.
 //!
-//! Each identifier is its own type, so code cannot mistake a node key for an event id. The short form for
-//! people is the first twelve hex characters.
+//! Each identifier has its own type, so code cannot mistake a node key for an event id. The short form for display is
+//! the first twelve hex characters.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use std::str::FromStr;
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde::{Deserialize, Serialize};
 
-/// The text is not the hex form of an identifier.
+/// A string is not the hex form of an identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} hex characters, found {found:?}")]
 pub struct ParseIdError {
@@ -27,7 +27,7 @@ macro_rules! id_type {
             /// Length in bytes.
             pub const BYTES: usize = $bytes;
 
-            /// Returns the first twelve hex characters, for people.
+            /// Returns the first twelve hex characters, for display.
             pub fn short(&self) -> String {
                 hex(&self.0[..6])
             }
@@ -60,7 +60,7 @@ macro_rules! id_type {
 }
 
 id_type! {
-    /// The fleet: the Ed25519 public key of its authority. All trust starts here.
+    /// Identifies a fleet by the Ed25519 public key of its authority, which is the root of trust.
     FleetId, 32
 }
 id_type! {
@@ -68,18 +68,18 @@ id_type! {
     Author, 32
 }
 id_type! {
-    /// One run of an author. It holds random bits that are new at every start.
+    /// Identifies one run of an author. It contains random bits that are drawn at every start.
     ///
-    /// Copied and restored disks therefore act as ordinary concurrent authors. A boot of a site's node also
-    /// holds its start time: see [`Boot::of_site`].
+    /// Cloned and restored disks therefore act as ordinary concurrent writers. The epoch of a site's node also contains
+    /// its start time: see [`WriterEpoch::of_site`].
     Boot, 16
 }
 id_type! {
-    /// An event: BLAKE3 over its header, which holds the BLAKE3 of its operations.
+    /// Identifies an event: BLAKE3 over its header and the BLAKE3 of its operations.
     EventId, 32
 }
 id_type! {
-    /// A hash that stands for a set: the version vector of one scope, or many scopes.
+    /// A hash that summarises a set of events: the version vector of one scope, or of many scopes.
     Digest, 32
 }
 
@@ -92,16 +92,17 @@ impl Author {
 }
 
 impl Boot {
-    /// The key under which vectors and checkpoints list an author's retired boots. It is no real boot.
+    /// The reserved value under which version vectors and checkpoints list an author's epoch fence. It is not a real
+    /// epoch.
     pub const CLOSING: Self = Self([0; 16]);
-    /// First 16 bits of a boot that its author can retire.
+    /// The 16-bit prefix of a site's writer epoch, which marks it as fenceable.
     ///
-    /// Boots of hubs never start with a 1 bit. A few random boots of old releases may start with these bits.
+    /// Hub epochs never start with a 1 bit. A few random epochs of old releases may have this prefix by chance.
     const OF_SITE: u64 = 0xb007 << 48;
-    /// Latest start that a boot can hold, in milliseconds since 1970.
+    /// Latest start time that a writer epoch can encode, in milliseconds since 1970.
     pub(crate) const STARTED_MS_MAX: u64 = (1 << 48) - 1;
 
-    /// Returns a boot for an author of operators' documents. Its events stay as the author wrote them.
+    /// Creates a writer epoch for operator-written documents. It cannot be fenced, so its events are retained.
     pub fn of_hub(random: [u8; 16]) -> Self {
         let [first, rest @ ..] = random;
         let mut bytes = [first & 0x7f; 16];
@@ -109,15 +110,15 @@ impl Boot {
         Self(bytes)
     }
 
-    /// Returns the hub boot of a single event, derived from `content`, a hash of that event.
+    /// Derives a hub writer epoch for a single event from `content`, a hash of that event.
     pub(crate) fn of_event(content: &EventId) -> Self {
         let hash = blake3::derive_key("driftless boot of one event v1", &content.0);
         Self::of_hub(std::array::from_fn(|at| hash[at]))
     }
 
-    /// Returns a boot that writes only documents that a site writes about itself.
+    /// Creates a writer epoch that may write only the documents that a site writes about itself.
     ///
-    /// It holds its start time in milliseconds since 1970. Its author can retire it later: see
+    /// It contains its start time in milliseconds since 1970, so that its author can fence it later: see
     /// [`crate::event::record::boot_retirement`].
     pub fn of_site(started_ms: u64, random: [u8; 8]) -> Self {
         let started = Self::OF_SITE | started_ms.min(Self::STARTED_MS_MAX);
@@ -127,14 +128,14 @@ impl Boot {
         Self(bytes)
     }
 
-    /// Returns the start time of a boot that its author can retire, and `None` for any other boot.
+    /// Returns the start time of a site's (fenceable) writer epoch, and `None` for any other epoch.
     pub fn started_ms(&self) -> Option<u64> {
         let [first @ .., _, _, _, _, _, _, _, _] = self.0;
         let started = u64::from_be_bytes(first);
         (started & !Self::STARTED_MS_MAX == Self::OF_SITE).then_some(started & Self::STARTED_MS_MAX)
     }
 
-    /// Returns this boot with its start time raised to `started_ms` if it started earlier.
+    /// Returns this writer epoch with its start time raised to at least `started_ms`. Hub epochs are unchanged.
     pub(crate) fn no_earlier(self, started_ms: u64) -> Self {
         let [_, _, _, _, _, _, _, _, random @ ..] = self.0;
         match self.started_ms() {
@@ -160,7 +161,7 @@ pub fn hex(bytes: &[u8]) -> String {
     text
 }
 
-/// Fills `out` from hex of exactly that length. A result of false leaves `out` unspecified.
+/// Decodes hex into `out`. Returns false, leaving `out` unspecified, if the string is invalid or has the wrong length.
 fn unhex(text: &str, out: &mut [u8]) -> bool {
     let digits = text.as_bytes();
     if digits.len() != out.len() * 2 {

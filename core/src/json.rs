@@ -1,4 +1,4 @@
-//! JSON as bytes and as text: the canonical form, and JSON pointers.
+//! JSON utilities: canonical encoding (RFC 8785) and JSON pointers (RFC 6901).
 
 pub mod canonical;
 pub mod pointer;

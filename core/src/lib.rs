@@ -1,8 +1,26 @@
-//! The replica of Driftless: signed events, documents, views, resolution and storage.
+//! The core of Driftless: an event-sourced, CRDT-replicated document store.
 //!
-//! A replica is a set of immutable signed events. Everything that programs read is a projection of that set.
-//! This crate holds the set ([`event`], [`log`]) and the projections ([`document`], [`resolve`]). It knows
-//! nothing of networks or clocks. Only the store adapter for disks touches files.
+//! # Model
+//! A [`replica`] is a set of immutable, signed [`event`]s, stored in a [`log`]. Replicas synchronise by set union.
+//! Everything that an application reads is a projection of that set: [`document`]s, and the site configurations that
+//! [`resolve`] derives from them.
+//!
+//! A document is a map from JSON pointers to multi-value registers. Concurrent values are all retained, and the one
+//! with the greatest (Lamport time, event id) wins. Each author's events form hash chains, which version vectors
+//! summarise. Checkpoints allow old events to be pruned.
+//!
+//! # Guarantees
+//! - Convergence: replicas with the same events have the same documents, whatever the order of arrival.
+//! - Durability: a commit returns only after fsync. Concurrent writers share one fsync (group commit).
+//! - Authorisation: [`authority`] decides from the set of events alone whether an event takes effect.
+//! - Determinism: times and writer epochs are arguments. The crate reads no clock and draws no randomness.
+//!
+//! There is no consensus, so a read is not linearizable across nodes. There is no networking either: `driftless-sync`
+//! implements the replication protocol. Only the disk adapter in [`store`] touches files.
+//!
+//! # Where to start
+//! Open a [`replica::Replica`] on a [`store`], share it between threads through [`owner`], and address documents with
+//! [`name`]. `examples/embedded.rs` is a complete program. [`testing`] contains test fixtures.
 
 pub mod authority;
 pub mod capability;
@@ -20,7 +38,7 @@ pub mod schema;
 pub mod store;
 pub mod testing;
 
-// Paths of the first release, kept so that existing programs still compile.
+// Module paths of release 0.1.0, kept for source compatibility.
 #[doc(hidden)]
 pub use authority::site_tombstone as decommission;
 #[doc(hidden)]
@@ -32,7 +50,7 @@ pub use event::{codec as wire, pack, version_vector as vector};
 #[doc(hidden)]
 pub use json::{canonical, pointer};
 
-/// Groups of events under the paths of the first release.
+/// Event group types under their paths of release 0.1.0.
 #[doc(hidden)]
 pub mod group {
     pub use crate::event::record::gap::{GAP_PLACES_MAX, Gap};

@@ -1,4 +1,4 @@
-//! Proofs of a key's revocation, which consist only of events that the fleet's authority signed.
+//! Verification of revocation proofs, which consist only of events signed by the fleet authority.
 
 use super::{Authority, Claim};
 use crate::event::record::Record;
@@ -6,15 +6,14 @@ use crate::event::record::group::Group;
 use crate::ids::{Author, FleetId};
 use crate::name::Scope;
 
-/// Most records of one proof. A part lists some thousand sites, so every real revocation is far smaller.
+/// Maximum number of records in one proof. Each record can list thousands of sites, so real proofs are far smaller.
 pub const PROOF_RECORDS_MAX: usize = 1_024;
 
-/// Returns whether these records prove that the fleet's authority revokes a key.
+/// Returns whether these records prove that the fleet authority revoked a key.
 ///
-/// The records may come from a hostile peer. Each must be a group that the authority signed. Every event in
-/// it must revoke this key, in whole or in part. The records can thus carry no other information. A
-/// revocation in parts needs all its parts. More than [`PROOF_RECORDS_MAX`] records prove nothing. Costs one
-/// signature check for each record.
+/// The records are untrusted. Each must be a group signed by the authority whose events all revoke this key, so that a
+/// proof cannot carry other data. A multi-part revocation needs all its parts. More than [`PROOF_RECORDS_MAX`] records
+/// are rejected. Costs one signature check per record.
 pub fn proves_revocation(fleet: FleetId, key: &Author, records: &[impl AsRef<[u8]>]) -> bool {
     let mut authority = Authority::new(fleet);
     let are_sound = records.len() <= PROOF_RECORDS_MAX
@@ -25,9 +24,9 @@ pub fn proves_revocation(fleet: FleetId, key: &Author, records: &[impl AsRef<[u8
     are_sound && authority.is_revoked(key)
 }
 
-/// Records a group whose events only revoke this key. Returns false for any other group.
+/// Verifies a group and adds its revocations of `key` to `authority`. Returns false if it contains anything else.
 fn learn(authority: &mut Authority, key: &Author, group: &Group) -> bool {
-    // Only events of the fleet's authority make such statements.
+    // `statements` yields revocations only for events of the fleet authority.
     *group.scope() == Scope::fleet()
         && group.verify().is_ok()
         && group.events().all(|event| match &authority.statements(event)[..] {

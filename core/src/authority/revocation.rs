@@ -1,14 +1,14 @@
-//! Revocations: which events of a revoked key stand, and how a `Revocation` lists them.
+//! Revocations: which events of a revoked key stay valid, and how a `Revocation` resource lists them.
 //!
-//! A `Revocation` lists the ends of the key's chains. `spec.stands["<boot>"]["12"] = ["sites/acme/store-17"]`
-//! means that the first 12 events of that boot stand in this scope. Unlisted events do not stand.
+//! A `Revocation` lists a cutoff for each of the key's chains. `spec.stands["<boot>"]["12"] = ["sites/acme/store-17"]`
+//! means that the first 12 events of that writer epoch stay valid in this scope. Unlisted events are invalidated.
 //!
-//! A hub writes in the scope of every site, and one event has no room for so long a list. The list then comes
-//! in *parts*, each in a `Revocation` of its own. `spec.part` holds a hash of the whole list, the part's
-//! number and the number of parts.
+//! A hub writes in the scope of every site, so its list can exceed the size of one event. The list is then split into
+//! *parts*, each in its own `Revocation`. `spec.part` holds a hash of the whole list, the part number and the number of
+//! parts.
 //!
-//! The parts count only together. Until a replica holds all of them, it treats the key as valid. It thus
-//! never withdraws an event that a missing part lists. The result depends only on the set of events.
+//! A revocation takes effect only once a replica stores all its parts, so that it never invalidates an event that a
+//! missing part lists. The result depends only on the set of events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,20 +20,20 @@ use crate::event::{ChainId, Event, Operation, VALUE_BYTES_MAX};
 use crate::ids::{Author, Boot, EventId};
 use crate::name::Scope;
 
-/// Most bytes of entries in a part. The limit leaves room for the other fields of the event.
+/// Maximum size in bytes of the entries in one part, leaving space for the event's other fields.
 const PART_BYTES_MAX: usize = VALUE_BYTES_MAX - 1_024;
-/// Most bytes of an entry beside the name of its scope.
+/// Maximum encoding overhead of a list entry in bytes, in addition to its scope name.
 const ENTRY_BYTES: usize = 4;
-/// Most bytes of a boot and a place.
+/// Maximum encoded size in bytes of a writer epoch and a sequence number.
 const HEAD_BYTES: usize = 80;
-/// Digits of the hash that identifies a list.
+/// Number of hex digits in the hash that identifies a revocation list.
 const LIST_DIGITS: usize = 32;
 
-/// The ends of a revoked key's chains: the last standing `author_seq`, by boot and scope.
+/// For each chain of a revoked key, the last `author_seq` that stays valid, by writer epoch and scope.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Standing(BTreeMap<Boot, BTreeMap<String, u64>>);
 
-/// Identifies one part of a list.
+/// Identifies one part of a revocation that is split across several events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Part {
@@ -45,22 +45,22 @@ pub struct Part {
     pub of: u32,
 }
 
-/// A list, or a part of one, in the form of a `Revocation`'s `spec`.
+/// The cutoffs of a revocation, or of one part of it, in the format of a `Revocation`'s `spec`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct List {
-    /// Scopes by boot and by last standing place.
+    /// Scope names, by writer epoch and by last valid sequence number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stands: BTreeMap<String, BTreeMap<u64, BTreeSet<String>>>,
-    /// `None` if the list has a single part.
+    /// Which part this is, or `None` if the revocation fits in one event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
 }
 
 impl Part {
-    /// Returns this part with another list hash, derived from the key of its author.
+    /// Returns a copy whose list hash is also derived from `key`, the author of this part.
     ///
-    /// The new hash keeps it separate from the parts that other authors wrote for the revoked key.
+    /// This keeps it from being combined with parts that other authors wrote for the same revoked key.
     pub fn said_by(&self, key: &Author) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("driftless list of a revocation by another v1");
         hasher.update(&key.0).update(self.list.as_bytes());
@@ -73,7 +73,7 @@ fn digits(hasher: &blake3::Hasher) -> String {
 }
 
 impl List {
-    /// Returns the list of an event that revokes a key.
+    /// Parses the cutoff list from an event that revokes a key.
     pub fn in_event(event: &Event) -> Self {
         let mut stands: BTreeMap<String, BTreeMap<u64, BTreeSet<String>>> = BTreeMap::new();
         for operation in event.operations() {
@@ -92,9 +92,9 @@ impl List {
         Self { stands, part }
     }
 
-    /// Returns the texts that name the last standing events.
+    /// Builds `spec.heads`, which pins the ids of the last valid events.
     ///
-    /// The texts name events that `id_at` knows, as far as the event has room.
+    /// Includes the events that `id_at` finds, until the size limit of a part is reached.
     pub(crate) fn heads<E>(
         &self,
         mut id_at: impl FnMut(&Scope, Boot, u64) -> Result<Option<EventId>, E>,
@@ -120,7 +120,7 @@ impl List {
         Ok(heads)
     }
 
-    /// Returns the number of events that the list lets stand.
+    /// Returns the number of events that stay valid under this list.
     pub fn events(&self) -> u64 {
         let heads = self.stands.values().flatten();
         heads
@@ -128,7 +128,7 @@ impl List {
     }
 }
 
-/// The contents of one event that revokes a key.
+/// The parsed payload of one revocation event: its cutoffs and, if split, its part number.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Revoked {
     pub(crate) stands: Standing,
@@ -136,22 +136,22 @@ pub struct Revoked {
 }
 
 impl Standing {
-    /// Lets the events of a chain up to `last` stand.
+    /// Keeps the events of a chain valid up to and including sequence number `last`.
     pub fn let_stand(&mut self, scope: &Scope, boot: Boot, last: u64) {
         self.0.entry(boot).or_default().insert(scope.to_string(), last);
     }
 
-    /// Returns the lists that express these ends, one for each `Revocation` needed.
+    /// Splits these cutoffs into lists that each fit in one `Revocation` event.
     pub fn lists(&self) -> Vec<List> {
         self.lists_within(PART_BYTES_MAX)
     }
 
-    /// Returns the lists with at most `bytes_max` bytes in each part.
+    /// Splits these cutoffs into lists of at most `bytes_max` bytes each.
     pub(crate) fn lists_within(&self, bytes_max: usize) -> Vec<List> {
         let mut lists = vec![List::default()];
         let mut bytes = 0;
         for (boot, last, scope) in self.sorted() {
-            // The event must also have room for the ids of the listed events.
+            // Reserve space for the short event id that `spec.heads` stores for each entry.
             let entry = (scope.len() + ENTRY_BYTES).max(SHORT_DIGITS) + HEAD_BYTES;
             if bytes > 0 && bytes + entry > bytes_max {
                 lists.push(List::default());
@@ -171,7 +171,7 @@ impl Standing {
         lists
     }
 
-    /// Returns all entries by boot, place and scope. With this order, a part contains few distinct places.
+    /// Returns all entries sorted by writer epoch, sequence number and scope, so that a part has few distinct keys.
     fn sorted(&self) -> BTreeSet<(Boot, u64, &str)> {
         let heads = self.0.iter().flat_map(|(boot, scopes)| scopes.iter().map(move |head| (boot, head)));
         heads.map(|(boot, (scope, last))| (*boot, *last, scope.as_str())).collect()
@@ -186,14 +186,14 @@ impl Standing {
         digits(&hasher)
     }
 
-    /// Returns whether an event stands.
+    /// Returns whether an event is at or before the cutoff of its chain.
     fn has(&self, scope: &Scope, boot: &Boot, seq: u64) -> bool {
         self.0.get(boot).and_then(|scopes| scopes.get(scope.as_str())).is_some_and(|last| seq <= *last)
     }
 }
 
 impl From<List> for Revoked {
-    /// Converts a list. Events in malformed entries do not stand.
+    /// Parses a list. Malformed entries are skipped, so their events are invalidated.
     fn from(list: List) -> Self {
         let mut stands = Standing::default();
         for (boot, heads) in &list.stands {
@@ -207,20 +207,20 @@ impl From<List> for Revoked {
     }
 }
 
-/// The place of an event with a statement.
+/// Chain and sequence number of an event that enrols or revokes a key.
 pub(crate) type Place = (ChainId, u64);
 
-/// One revocation of a key, with the parts that the replica holds.
+/// One revocation of a key, assembled from the parts that the replica stores.
 #[derive(Debug, Clone, Default)]
 struct Revocation {
     /// The events that contain each part, by its number.
     parts: BTreeMap<u32, BTreeSet<Place>>,
     of: u32,
-    /// All entries of these parts.
+    /// The union of the cutoffs in these parts.
     stands: Standing,
 }
 
-/// Identifies a revocation of a key: the place of its event, or the list that its parts belong to.
+/// Identifies a revocation of a key: by its only event, or by the list hash and part count of its parts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
     Event(Place),
@@ -239,7 +239,7 @@ impl Revocations {
         }
     }
 
-    /// Records the contents of an event. Returns false if they are known.
+    /// Records a revocation event. Returns false if it was already recorded.
     pub(super) fn add(&mut self, place: Place, said: &Revoked) -> bool {
         let (name, number) = Self::name_of(place, said);
         let revocation = self.0.entry(name).or_default();
@@ -257,7 +257,7 @@ impl Revocations {
         parts.is_some_and(|places| places.contains(&place))
     }
 
-    /// Removes the contents of an event that the replica no longer holds.
+    /// Removes a revocation event that the replica no longer stores.
     pub(super) fn remove(&mut self, place: Place, said: &Revoked) {
         let (name, number) = Self::name_of(place, said);
         let Some(revocation) = self.0.get_mut(&name) else { return };
@@ -265,7 +265,7 @@ impl Revocations {
         places.remove(&place);
         if places.is_empty() {
             revocation.parts.remove(&number);
-            // Each head is in only one part.
+            // Each cutoff occurs in only one part, so no other part still needs it.
             for (boot, scopes) in &said.stands.0 {
                 let known = revocation.stands.0.entry(*boot).or_default();
                 known.retain(|scope, _| !scopes.contains_key(scope));
@@ -280,17 +280,17 @@ impl Revocations {
         self.0.is_empty()
     }
 
-    /// Returns the places of all recorded events.
+    /// Iterates over the positions of all recorded revocation events.
     pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
         self.0.values().flat_map(|revocation| revocation.parts.values().flatten())
     }
 
-    /// Returns whether any revocation is complete, counting only effective events.
+    /// Returns whether any revocation has all its parts, considering only events for which `is_in_force` is true.
     pub(super) fn any(&self, counts: impl Fn(&Place) -> bool) -> bool {
         self.whole(counts).next().is_some()
     }
 
-    /// Returns the places of all effective events that belong to a complete revocation.
+    /// Returns the positions of all events in force that belong to a complete revocation.
     pub(super) fn counted(&self, counts: impl Fn(&Place) -> bool) -> BTreeSet<Place> {
         let places = self.whole(&counts).flat_map(|revocation| revocation.parts.values().flatten());
         places.filter(|place| counts(place)).copied().collect()
@@ -306,7 +306,7 @@ impl Revocations {
         proofs
     }
 
-    /// Returns whether every complete revocation lets an event stand. Only effective events count.
+    /// Returns whether an event stays valid under every revocation whose parts are all in force.
     pub(super) fn let_stand(
         &self,
         (scope, boot, seq): (&Scope, &Boot, u64),

@@ -1,11 +1,10 @@
-//! Named heads: a revocation names the last events that stand, so that a revoked key cannot replace them.
+//! Pinned heads: a revocation records the ids of the last valid events, so that a revoked key cannot replace them.
 //!
-//! A thief of the key can sign a second history for places that the revocation lets stand. The chain then
-//! forks, and the fork voids all later events. The events that lead to a named one count nevertheless.
+//! An attacker with the key can sign a second history for sequence numbers before the cutoff. That forks the chain,
+//! which would invalidate all later events. The events that lead to a pinned head stay valid despite the fork.
 //!
-//! `spec.heads["<boot>"]["12"]` is a single text. It holds a short id for each scope of
-//! `spec.stands["<boot>"]["12"]`, in that order. Older releases ignore the text and treat the events after
-//! the fork as void.
+//! `spec.heads["<boot>"]["12"]` is one string that concatenates a short event id for each scope in
+//! `spec.stands["<boot>"]["12"]`, in the same order. Older releases ignore it and invalidate all events after the fork.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,30 +14,30 @@ use crate::event::{ChainId, Event};
 use crate::ids::{Author, Boot, EventId};
 use crate::name::Scope;
 
-/// Bytes of an event id in a revocation. Finding two events with equal short ids takes 2^72 tries.
+/// Length in bytes of a truncated event id in a revocation. Finding a collision takes 2^72 attempts.
 const SHORT_BYTES: usize = 18;
-/// Digits of a short id.
+/// Length of a truncated event id in base64 characters.
 pub(super) const SHORT_DIGITS: usize = SHORT_BYTES / 3 * 4;
-/// Placeholder for an event that the revoking hub does not hold. No digit is a dot.
+/// Placeholder id for an event that the revoking hub does not store. A dot is not a base64 character.
 const UNNAMED: [u8; SHORT_DIGITS] = [b'.'; SHORT_DIGITS];
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// The last event of a chain that stands, as a revocation names it.
+/// The last valid event of a chain, as a revocation pins it: sequence number and truncated id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Named {
-    /// Place in the chain.
+    /// Sequence number in the chain.
     pub(crate) seq: u64,
     id: [u8; SHORT_DIGITS],
 }
 
 impl Named {
-    /// Returns whether this names the event with this place and id.
+    /// Returns whether the pinned event has this sequence number and id.
     pub(crate) fn is(&self, seq: u64, id: &EventId) -> bool {
         self.seq == seq && self.id == short(id)
     }
 }
 
-/// Returns the named events of a revocation, by scope and boot.
+/// Parses the pinned heads of a revocation event, each with its scope and writer epoch.
 pub(crate) fn named_in(event: &Event) -> Vec<((Scope, Boot), Named)> {
     let mut named = vec![];
     for (boot, heads) in List::in_event(event).stands {
@@ -56,7 +55,7 @@ pub(crate) fn named_in(event: &Event) -> Vec<((Scope, Boot), Named)> {
     named
 }
 
-/// Encodes the names of some events. An unknown event gets a placeholder.
+/// Concatenates truncated event ids for `spec.heads`, with a placeholder for each `None`.
 pub(crate) fn text(ids: &[Option<EventId>]) -> String {
     let digits = ids.iter().flat_map(|id| id.as_ref().map_or(UNNAMED, short));
     digits.map(char::from).collect()
@@ -71,20 +70,20 @@ fn short(id: &EventId) -> [u8; SHORT_DIGITS] {
     })
 }
 
-/// The events of a chain from its forked place up to the one that a revocation names.
+/// The valid branch of a forked chain: the events from the fork up to the head that a revocation pins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Branch {
-    /// The named event.
+    /// The pinned head, which is the last event of the branch.
     pub(crate) last: Head,
     pub(crate) ids: BTreeSet<EventId>,
-    /// Statements of these events about keys.
+    /// The enrolments and revocations that the branch's events make.
     pub(crate) said: Vec<Statement>,
 }
 
 impl Authority {
-    /// Records which events after a chain's fork stand.
+    /// Sets or clears the branch that stays valid after a chain's fork.
     ///
-    /// Returns the keys in the statements of the old and new events, or `None` if nothing changed.
+    /// Returns the keys that the old and the new branch enrol or revoke, or `None` if nothing changed.
     pub(crate) fn name_branch(
         &mut self,
         scope: &Scope,
@@ -101,12 +100,12 @@ impl Authority {
         is_changed.then_some(keys)
     }
 
-    /// Returns the events that stand after the fork of a chain.
+    /// Returns the branch of a forked chain that stays valid because a revocation pins it.
     pub(crate) fn branch(&self, scope: &Scope, chain: &ChainId) -> Option<&Branch> {
         self.branches.get(scope)?.get(chain)
     }
 
-    /// Returns whether a standing event after a fork enrols a key.
+    /// Returns whether a valid event on the pinned branch of a forked chain makes this enrolment.
     pub(super) fn enrols_on_branch(
         &self,
         key: &Author,

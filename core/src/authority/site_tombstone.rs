@@ -1,18 +1,16 @@
-//! Site tombstones: the record that remains after a decommissioning has dropped a site's scope.
+//! Site tombstones: the record that remains after decommissioning has dropped a site's scope.
 //!
-//! A tombstone is a single event in the site's own scope, with which the fleet's authority deletes the
-//! `Site`. Its extension [`EXTENSION_DECOMMISSION`] holds the version vector at that time and the keys of the
-//! site's nodes. A replica that accepts it drops everything else in the scope, and never accepts those events
-//! again.
+//! A tombstone is a single event in the site's scope, with which the fleet authority deletes the `Site`. Its extension
+//! [`EXTENSION_DECOMMISSION`] holds the scope's version vector at that time and the keys of the site's nodes. A replica
+//! that accepts it drops everything else in the scope, and never accepts those events again.
 //!
-//! Operators can create a site of that name again at any time. Events after the tombstone belong to the next
-//! *era* of the scope.
+//! Operators can recreate a site with the same name. Events after the tombstone belong to the next *era* of the scope.
 //!
-//! The chains identify their era. Keys of a site's nodes end with their era. Hubs and the authority continue.
-//! In a later era, their boots begin with a hash of the scope's name and the era's number. Two replicas can
-//! therefore tell from their vectors alone which events belong to the past.
+//! A chain id determines its era. The keys of a site's nodes are valid for one era only. Hubs and the authority keep
+//! their keys, but in a later era their writer epochs start with a hash of the scope name and the era number. Version
+//! vectors alone therefore show which events belong to an earlier era.
 //!
-//! This module does not touch a store. [`crate::replica`] decides how a replica applies a tombstone.
+//! This module does no I/O. [`crate::replica`] applies tombstones.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +22,13 @@ use crate::event::{EXTENSION_BYTES_MAX, EXTENSION_DECOMMISSION, Event, Operation
 use crate::ids::{Author, Boot};
 use crate::name::{Kind, NAME_BYTES_MAX, Scope, ScopeKind};
 
-/// Most chains in the version vector of a tombstone. It lists the longest ones, so that the keys have room
-/// too.
+/// Maximum number of chains in a tombstone's version vector. Only the longest are listed, leaving space for the keys.
 const HEADS_MAX: usize = 1_000;
-/// Upper bound on the number of keys. An event has no room for that many.
+/// Upper bound on the number of keys when decoding a tombstone. More would not fit in an event.
 const KEYS_MAX: usize = EXTENSION_BYTES_MAX / Author::BYTES;
-/// Bytes of the hash at the start of a later era's boot.
+/// Length in bytes of the scope hash that prefixes a writer epoch in eras after the first.
 const TAG_BYTES: usize = 6;
-/// Index after the number of the era.
+/// Byte offset in a writer epoch at which the era number ends.
 const ERA_END: usize = TAG_BYTES + size_of::<u16>();
 
 /// The contents of a site tombstone.
@@ -67,8 +64,7 @@ impl Decommission {
             .then_some(record)
     }
 
-    /// Returns the tombstone's statements: it enrols each key for its node, and revokes it with all its
-    /// events.
+    /// Returns an enrolment and a revocation for each node key. The revocation invalidates all of the key's events.
     pub fn statements(&self, event: &Event) -> Vec<Statement> {
         let header = event.header();
         let namespace = header.document.namespace();
@@ -85,7 +81,7 @@ impl Decommission {
         both.collect()
     }
 
-    /// Encodes the event's extension.
+    /// Encodes the tombstone as the value of its event's header extension.
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         self.held.encode(&mut writer);
@@ -121,7 +117,7 @@ pub fn era(scope: &Scope, vector: &Vector) -> u16 {
     vector.iter().map(|(chain, _)| marked(&tag, &chain.boot)).max().unwrap_or(0)
 }
 
-/// Returns the era that a boot is marked with, or 0 for an unmarked boot.
+/// Returns the era number encoded in a writer epoch, or 0 if it has no era prefix for this scope.
 pub(crate) fn marked_era(scope: &Scope, boot: &Boot) -> u16 {
     tag(scope).map_or(0, |tag| marked(&tag, boot))
 }
@@ -130,7 +126,7 @@ fn marked(tag: &[u8; TAG_BYTES], boot: &Boot) -> u16 {
     if boot.0.starts_with(tag) { u16::from_be_bytes([boot.0[TAG_BYTES], boot.0[TAG_BYTES + 1]]) } else { 0 }
 }
 
-/// Returns the boot that a hub or the authority uses in a later era of a scope.
+/// Derives the writer epoch that a hub or the authority uses in an era of a scope. In era 0 it is unchanged.
 pub(crate) fn boot_in(scope: &Scope, era: u16, boot: &Boot) -> Boot {
     let Some(tag) = tag(scope).filter(|_| era > 0) else { return *boot };
     let hash = blake3::derive_key("driftless boot of a later era v1", &boot.0);
@@ -141,8 +137,7 @@ pub(crate) fn boot_in(scope: &Scope, era: u16, boot: &Boot) -> Boot {
     marked
 }
 
-/// Returns the first bytes of boots in later eras of a site's scope. The first bit is 0, as in all boots of
-/// hubs.
+/// Returns the prefix of writer epochs in later eras of a site's scope. Its first bit is 0, as in all hub epochs.
 fn tag(scope: &Scope) -> Option<[u8; TAG_BYTES]> {
     let ScopeKind::Site { .. } = scope.kind() else { return None };
     let hash = blake3::derive_key("driftless eras of a scope v1", scope.as_str().as_bytes());

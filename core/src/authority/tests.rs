@@ -168,7 +168,7 @@ fn a_fork_of_the_authority_before_one_part_takes_the_revocation_back() {
     assert!(!authority.is_revoked(&HUB));
 }
 
-/// Returns the authority's event in a chain that revokes a key except for the listed events.
+/// Builds an authority event at `seq` that revokes `key`, keeping the events in `list` valid.
 fn revocation_of(key: Author, list: &List, seq: u64) -> Event {
     revocation_naming(key, list, &Heads::new(), seq)
 }

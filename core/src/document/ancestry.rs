@@ -1,6 +1,6 @@
-//! Finds the writes that no other has seen, from vector clocks over a document's history.
+//! Computes each register's surviving writes with vector clocks over a document's history.
 //!
-//! The result equals automerge's, at a fraction of its cost. A property test holds both equal.
+//! The result equals automerge's at a fraction of the cost, which a property test checks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,12 +10,12 @@ use super::causal_order::{History, Step};
 use super::{Role, Stamped};
 use crate::event::Operation;
 
-/// Most lanes of a clock. A history needs about as many as it has concurrent branches.
+/// Maximum number of lanes (vector clock components). A history needs about one per concurrent branch.
 pub(super) const LANES_MAX: usize = 64;
 
-/// Returns what stands in each register, of the steps that are shown.
+/// Returns each register's writes that no later write supersedes, considering only steps that pass `is_visible`.
 ///
-/// Returns `None` for a history with a checkpoint, or with too many branches. Costs the steps times the lanes.
+/// Returns `None` for a history with a checkpoint or too many branches. Costs O(steps × lanes).
 pub(super) fn standing(history: &History<'_>, is_shown: impl Fn(&Step<'_>) -> bool) -> Option<Standing> {
     let mut clocks = Clocks::default();
     let mut unseen: BTreeMap<&str, Vec<(usize, &Operation)>> = BTreeMap::new();
@@ -55,7 +55,7 @@ pub(super) fn standing(history: &History<'_>, is_shown: impl Fn(&Step<'_>) -> bo
     Some(standing)
 }
 
-/// The steps in lanes. Each step of a lane has seen the one before it.
+/// Vector clocks for the steps of a history, which is partitioned into lanes: causally ordered sequences of steps.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
     /// The number of steps in each lane.
@@ -65,7 +65,8 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// Adds the next step to the first lane that it has seen whole. Returns `None` if there are too many lanes.
+    /// Appends the next step to the first lane whose steps all precede it. Returns `None` if it would exceed
+    /// `lanes_max`.
     pub(super) fn add(&mut self, dependencies: &[usize], lanes_max: usize) -> Option<()> {
         let mut clock = vec![0; self.lengths.len()];
         for dependency in dependencies {
@@ -87,7 +88,7 @@ impl Clocks {
         Some(())
     }
 
-    /// Returns whether step `later` has seen step `earlier`, or is that step.
+    /// Returns whether step `earlier` happened before step `later`, or is the same step.
     pub(super) fn has_seen(&self, later: usize, earlier: usize) -> bool {
         let (lane, clock) = &self.steps[earlier];
         self.steps[later].1.get(*lane).is_some_and(|seen| *seen >= clock[*lane])

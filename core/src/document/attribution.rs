@@ -1,4 +1,4 @@
-//! States for people, in which a value names the write that set it, and not one of the write's events.
+//! Attribution for display: maps the events of a write that was split into several events to a single id.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,9 +7,9 @@ use super::{DocumentState, Stamp};
 use crate::ids::EventId;
 
 impl DocumentState {
-    /// Returns whether several events behind the values may belong to one write.
+    /// Returns whether several of the events that set the current values may be parts of one split write.
     ///
-    /// Such events follow each other in their chain and in the document, at one time.
+    /// Such events are consecutive in their chain and in Lamport time, and have the same wall-clock time.
     pub(crate) fn may_share_writes(&self) -> bool {
         let mut seen = BTreeSet::new();
         let mut origins = self.origins.values().map(|referred| &referred.origin);
@@ -19,7 +19,7 @@ impl DocumentState {
         })
     }
 
-    /// Returns the state with other names for some events, each by its id. The state takes no further events.
+    /// Returns the state with event ids replaced according to `names`. No further events may be applied to the result.
     pub(crate) fn renamed(mut self, names: &BTreeMap<EventId, EventId>) -> Self {
         if names.is_empty() {
             return self;

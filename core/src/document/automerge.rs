@@ -1,9 +1,9 @@
-//! Automerge as the merge engine, with one explicitly built change for each event.
+//! Merges a document's history with automerge, building one automerge change per event.
 //!
-//! An automerge transaction derives its start counter from the whole document. It therefore cannot re-execute
-//! an event as its author did. This module sets the actor, sequence number, start counter, dependencies and
-//! predecessors itself. Equal sets then give equal documents in every order. Automerge's bytes and hashes
-//! stay within this module. Replicas neither send nor store them.
+//! An automerge transaction derives its start counter from the whole document, so it cannot replay an event as its
+//! author wrote it. This module therefore sets the actor, sequence number, start counter, dependencies and predecessors
+//! itself, which makes the result independent of the order of events. Automerge's bytes and hashes stay within this
+//! module: replicas neither send nor store them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,55 +19,55 @@ use automerge::{
 use super::{Stamp, Stamped};
 use crate::ids::EventId;
 
-/// One write of a change.
+/// One register write (put or delete) within an automerge change.
 pub(super) enum Write<'a> {
     Put { path: &'a str, value: &'a str, stamp: Stamp },
     Delete { path: &'a str, stamp: Stamp },
 }
 
-/// The present contents of the registers, by path.
+/// The result of a merge: for each register, the values and removals that no later write supersedes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Standing {
     /// Values by path, winner first. No list is empty.
     pub(super) values: BTreeMap<Arc<str>, Vec<Stamped>>,
-    /// Removals beside a value that they have not seen, greatest stamp first. No list is empty.
+    /// Removals that are concurrent with a surviving value, by path, greatest stamp first. No list is empty.
     pub(super) removals: BTreeMap<Arc<str>, Vec<Stamp>>,
 }
 
 /// An automerge document whose root map holds the registers.
 ///
-/// A run is a sequence of changes that each depend on exactly the previous one. The engine applies a whole
-/// run at once. Its changes see the state at the start of the run, and each other's writes.
+/// Changes are applied in batches, one per linear run: a sequence of changes that each depend only on the previous one.
+/// A change sees the state at the start of its run, plus the run's earlier writes.
 pub(super) struct Engine {
     document: Automerge,
     changes: Vec<Placed>,
     /// Number of changes of each actor.
     actors: BTreeMap<[u8; ACTOR_BYTES], u64>,
-    /// Changes of the run that the document does not contain yet.
+    /// Changes that have been built but not yet applied to `document`.
     pending: Vec<Change>,
     run: Run,
 }
 
-/// The run of the last change.
+/// The linear run of changes that is currently being extended.
 #[derive(Default)]
 struct Run {
-    /// Changes that the run's first change had seen. The document contains all of them.
+    /// Dependencies of the run's first change. All of them have been applied to the automerge document.
     base: Vec<ChangeHash>,
     /// The registers that the run wrote, each with its latest operation.
     written: BTreeMap<String, OpId>,
 }
 
-/// A change, identified by its index.
+/// The hash and operation counter of an automerge change that has been added.
 struct Placed {
     hash: ChangeHash,
     /// Greatest operation counter among this change and its ancestors.
     counter: u64,
 }
 
-/// Length of an actor id.
+/// Length of an automerge actor id in bytes.
 pub(super) const ACTOR_BYTES: usize = 16;
 const STAMP_BYTES: usize = 8 + EventId::BYTES;
-/// Marks a removal. The engine keeps removals as values to report those that lost. No JSON text is empty.
+/// The value that encodes a removal, so that losing removals can be reported. No JSON text is empty.
 const REMOVED: &str = "";
 
 impl Engine {
@@ -81,11 +81,10 @@ impl Engine {
         }
     }
 
-    /// Adds a change that has seen `dependencies`, which are indices of changes. Returns the index of the new
-    /// change.
+    /// Adds a change that depends on the changes with the indices `dependencies`, and returns its index.
     ///
-    /// Every change of an actor must descend from the actor's previous one. Runs are cheapest without
-    /// interruption.
+    /// Every change of an actor must descend from the actor's previous one. Adding the changes of a linear run
+    /// consecutively is cheapest.
     pub(super) fn add(
         &mut self,
         actor: [u8; ACTOR_BYTES],
@@ -159,7 +158,7 @@ impl Engine {
         }
     }
 
-    /// Returns the operations of a change of the present run, numbered after `seen`.
+    /// Builds the automerge operations of the next change in the current run, with counters starting after `seen`.
     fn operations(
         &mut self,
         writes: &[Write<'_>],
@@ -188,7 +187,7 @@ impl Engine {
         Ok(operations)
     }
 
-    /// Returns the operations whose values the next change of the run sees in a register.
+    /// Returns the operations that the run's next change supersedes if it writes the register at `path`.
     fn visible(&self, path: &str) -> Result<Vec<OpId>, AutomergeError> {
         if let Some(own) = self.run.written.get(path) {
             return Ok(vec![own.clone()]);
@@ -226,5 +225,5 @@ fn read_value(value: &Value<'_>) -> Stamped {
         let stamp = Stamp { lamport: u64::from_be_bytes(*lamport), id: EventId(*id) };
         Some(Stamped { value: std::str::from_utf8(text).ok()?.into(), stamp })
     });
-    parts.expect("every value in the document was written by written_value")
+    parts.expect("every value in the document was written by encode_value")
 }

@@ -1,4 +1,4 @@
-//! Sorts the events of one document in a causal order that depends only on their set.
+//! Topologically sorts the events of one document, in an order that is independent of their arrival.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -7,23 +7,21 @@ use super::{Chains, Effect, Past, RebuildError, Role, Stamp};
 use crate::event::Event;
 use crate::ids::EventId;
 
-/// One event to execute.
+/// One event of a causally sorted history, with its dependencies resolved to indices.
 pub(super) struct Step<'a> {
     pub(super) event: &'a Event,
     pub(super) role: Role,
     pub(super) stamp: Stamp,
-    /// Indices of the steps that the author had seen. Each is lower than the step's own index.
+    /// Indices of the steps that this event directly depends on. Each is lower than the step's own index.
     ///
-    /// Dependencies that a checkpoint covers are absent. Descendants of the checkpoint have seen them through
-    /// it.
+    /// Compacted dependencies are omitted. Descendants of the checkpoint follow them through the checkpoint.
     pub(super) dependencies: Vec<usize>,
 }
 
-/// The relevant events of one document, each after all its dependencies. Ready events sort by ascending
-/// stamp.
+/// The uncompacted events of one document in topological order, with ties broken by ascending stamp.
 pub(super) struct History<'a> {
     pub(super) steps: Vec<Step<'a>>,
-    /// Events that the checkpoints in the set cover.
+    /// For each chain, the sequence number up to which the checkpoints in the set compact its events.
     pub(super) covered: Chains,
 }
 
@@ -57,9 +55,9 @@ impl<'a> History<'a> {
         heads
     }
 
-    /// Returns the steps in another causal order that keeps each run together.
+    /// Iterates over the step indices in a topological order that keeps each linear run contiguous.
     ///
-    /// A run continues while each step depends on exactly the previous one.
+    /// A linear run continues while each step depends only on the previous one.
     pub(super) fn by_runs(&self) -> impl Iterator<Item = usize> {
         // A run starts after all dependencies of its first step. Its other steps depend only on steps of the
         // run.
@@ -80,8 +78,7 @@ impl<'a> History<'a> {
         runs.into_iter().flatten()
     }
 
-    /// Returns whether the author of step `later` had seen step `earlier`. Costs a walk over the steps
-    /// between them.
+    /// Returns whether step `earlier` is a causal ancestor of step `later`. Searches the steps between them.
     pub(super) fn descends(&self, later: usize, earlier: usize) -> bool {
         let mut open = vec![later];
         let mut met = BTreeSet::new();
@@ -100,7 +97,7 @@ impl<'a> History<'a> {
     }
 }
 
-/// Removes the events after a fork of their chain, unless another event builds on them.
+/// Removes the events at or after a fork of their chain, unless an unforked event depends on them.
 fn leave_out_forked(members: &mut BTreeMap<EventId, (&Event, Effect)>) {
     if members.values().all(|(_, effect)| *effect != Effect::Forked) {
         return;
@@ -118,9 +115,9 @@ fn leave_out_forked(members: &mut BTreeMap<EventId, (&Event, Effect)>) {
     members.retain(|id, (_, effect)| *effect != Effect::Forked || needed.contains(id));
 }
 
-/// Returns the events that the checkpoints cover together, including those of covered checkpoints.
+/// Returns the union of what the checkpoints compact, including checkpoints that are themselves compacted.
 ///
-/// Replicas prune all of these events, so none may count, whatever happens to the checkpoint itself.
+/// Replicas prune all of these events, so none may take effect, whatever happens to the checkpoint itself.
 fn covered_by(members: &BTreeMap<EventId, (&Event, Role)>) -> Chains {
     let checkpoints = members.values().filter_map(|(_, role)| match role {
         Role::Checkpoint(checkpoint) | Role::Covering(checkpoint) => Some(checkpoint),

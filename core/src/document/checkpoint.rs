@@ -1,13 +1,13 @@
-//! Checkpoints: the whole state of a document in one event, which replaces the events before it.
+//! Checkpoints: a document's whole state in one event, which lets replicas prune the events before it.
 //!
-//! The documents that a site writes about itself change all day and have a single writing side. A checkpoint
-//! is an event with the extension [`EXTENSION_CHECKPOINT`] and no operations. It carries every register with
-//! all concurrent values, their stamps and their origins. It also lists the events of its document that it
-//! covers. Replicas prune covered events for good and never accept them again. The values keep their stamps.
+//! Documents that a site writes about itself change constantly and have a single writing side. A checkpoint is an event
+//! with the extension [`EXTENSION_CHECKPOINT`] and no operations. It carries every register with all concurrent values
+//! and their original stamps and provenance, and lists the events that it compacts. Replicas prune those permanently
+//! and never accept them again.
 //!
-//! The encoding is written by hand and has a single valid form, which a golden test holds fixed. Memory use
-//! of the decoder is proportional to the length of its input. It never panics. [`crate::document`] decides
-//! which checkpoints of a set count. The admission of events decides which author may write one.
+//! The hand-written encoding is canonical, and a golden test pins it. The decoder never panics, and its memory use is
+//! proportional to its input. [`crate::document`] decides which checkpoints take effect, and [`crate::authority`]
+//! decides who may write one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use crate::event::{
 };
 use crate::ids::{Author, Boot, EventId};
 
-/// The reason why a document has no checkpoint.
+/// Why a checkpoint of a document cannot be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
     /// The document has no effective event yet.
     #[error("the document has no event with effect")]
     Empty,
-    /// The document has events that this software cannot execute. A checkpoint would lose them.
+    /// The document has events that this release cannot apply. A checkpoint would lose them.
     #[error("the document needs version {0}")]
     NeedsVersion(u32),
     /// The state does not fit into one event.
@@ -38,7 +38,7 @@ pub enum CheckpointError {
     },
 }
 
-/// The whole state of a document, and the events that it covers.
+/// The whole state of a document, and the events that are compacted into it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     pub(crate) incarnation: u32,
@@ -48,9 +48,9 @@ pub struct Checkpoint {
     pub(crate) spec_changes: u64,
     /// Values by path, winner first.
     pub(crate) registers: BTreeMap<Arc<str>, Vec<Stamped>>,
-    /// Origins of `first` and of the events behind values, and no others.
+    /// Provenance of `first` and of the events that set the values, and of no others.
     ///
-    /// The checkpoint covers their chains. `covered` does not list those of retired boots.
+    /// All these events are compacted, although `covered` omits the chains of fenced writer epochs.
     pub(crate) origins: BTreeMap<EventId, Origin>,
 }
 
@@ -65,8 +65,7 @@ impl Checkpoint {
         state.to_checkpoint().ok_or(CheckpointError::Empty)
     }
 
-    /// Adds the boot retirements of a replica's version vector. The checkpoint then does not list the retired
-    /// boots.
+    /// Adds the epoch fences in a replica's version vector, so that the checkpoint need not list the fenced epochs.
     pub fn knowing(mut self, vector: &Vector) -> Self {
         let closings = vector.iter().filter(|(chain, _)| chain.is_closing());
         closings.for_each(|(chain, head)| self.covered.raise(chain, head.seq));
@@ -88,21 +87,22 @@ impl Checkpoint {
         (event.operations().is_empty() && fits).then_some(checkpoint)
     }
 
-    /// Returns the greatest covered `author_seq` of each chain, in the order of the chains.
+    /// Returns the greatest compacted `author_seq` of each chain, sorted by chain.
     ///
-    /// An entry at [`ChainId::closing`] holds the time before which all boots of its author are covered.
+    /// An entry for [`ChainId::closing`] instead holds the time before which all of the author's writer epochs are
+    /// compacted.
     pub fn covered(&self) -> &[(ChainId, u64)] {
         self.covered.entries()
     }
 
-    /// Returns the chains of retired boots that origins refer to, in ascending order.
+    /// Returns the chains of fenced writer epochs that origins refer to, in ascending order.
     fn closed(&self) -> Vec<ChainId> {
         let is_listed = |chain: &ChainId| self.covered().binary_search_by_key(chain, |row| row.0).is_ok();
         let closed = self.origins.values().map(|origin| origin.chain).filter(|chain| !is_listed(chain));
         closed.collect::<BTreeSet<ChainId>>().into_iter().collect()
     }
 
-    /// Encodes the checkpoint for the event's extension.
+    /// Encodes the checkpoint as the value of its event's header extension.
     pub fn encode(&self) -> Result<Vec<u8>, CheckpointError> {
         let mut writer = Writer::default();
         writer.varint(u64::from(self.incarnation));
@@ -133,7 +133,7 @@ impl Checkpoint {
         }
     }
 
-    /// Decodes the event's extension. Each checkpoint has one valid encoding, and any other is an error.
+    /// Decodes a checkpoint from a header extension. Any encoding but the canonical one is an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if bytes.len() > EXTENSION_BYTES_MAX {
@@ -156,11 +156,11 @@ impl Checkpoint {
         if incarnation > 0 && is_tight {
             Ok(checkpoint)
         } else {
-            Err(reader.fault("checkpoint: not in its one form"))
+            Err(reader.fault("checkpoint: non-canonical encoding"))
         }
     }
 
-    /// Returns whether every origin, every retired chain and every note is in use.
+    /// Returns whether every decoded origin, fenced chain and note is referenced, as the canonical encoding requires.
     fn is_tight(&self, chains: usize, notes: usize) -> bool {
         let stamps = self.registers.values().flatten().map(|stamped| stamped.stamp.id);
         let referred: BTreeSet<EventId> = stamps.chain([self.first.id]).collect();
@@ -227,17 +227,16 @@ fn decode_covered(reader: &mut Reader<'_>) -> Result<Chains, DecodeError> {
     if covered.entries().len() == listed {
         Ok(covered)
     } else {
-        Err(reader.fault("covered boot that is retired"))
+        Err(reader.fault("compacted chain of a fenced writer epoch"))
     }
 }
 
-/// Returns whether the covered entries include a boot retirement. Only then does a list of retired chains
-/// follow.
+/// Returns whether `covered` includes an epoch fence. Only then does the encoding contain a list of fenced chains.
 fn lists_closed(covered: &[(ChainId, u64)]) -> bool {
     covered.iter().any(|(chain, _)| chain.is_closing())
 }
 
-/// Decodes the chains of retired boots that origins refer to. The checkpoint covers each of them completely.
+/// Decodes the chains of fenced writer epochs that origins refer to. Each is compacted in full.
 fn decode_closed(reader: &mut Reader<'_>, covered: &Chains) -> Result<Vec<(ChainId, u64)>, DecodeError> {
     let mut closed: Vec<(ChainId, u64)> = Vec::new();
     if !lists_closed(covered.entries()) {

@@ -1,13 +1,11 @@
-//! The packed form of a document's state, in which a replica stores it.
+//! The compact on-disk encoding of a document's state.
 //!
-//! Many values refer to few events, and paths have common beginnings. The packed form therefore holds each
-//! event once. It also omits the part of a path that is equal to the previous one. A profile of 1 KB of JSON
-//! takes about 1 KB. Replicas keep the packed form of recently used documents in memory, so most documents
-//! take this size there.
+//! Many values refer to few events, and paths share prefixes, so the encoding stores each event once and
+//! prefix-compresses the paths. A profile of 1 KB of JSON takes about 1 KB. Replicas also cache recently used documents
+//! in this form.
 //!
-//! Only the replica's own disk holds this form. Peers never read it, and no signature covers it. A change of
-//! this format must raise the version of the records that hold it. Memory use of the decoder is proportional
-//! to the length of its input.
+//! The stored state is local to a replica, and a format change must raise the version of the records that hold it.
+//! Snapshots of entries embed this encoding too. The decoder's memory use is proportional to its input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,8 +15,7 @@ use crate::event::codec::{DecodeError, Reader, Writer};
 use crate::event::{ChainId, OPERATIONS_MAX, PATH_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::ids::{Author, Boot, EventId};
 
-/// Most entries of a list in a state. Each entry takes at least a byte, so the input's length bounds the
-/// memory.
+/// Maximum number of entries in an encoded list. Each takes at least a byte, so the input length bounds memory use.
 const ENTRIES_MAX: usize = u32::MAX as usize;
 
 impl DocumentState {
@@ -30,7 +27,7 @@ impl DocumentState {
         });
     }
 
-    /// Appends the packed form with another encoding of chains.
+    /// Appends the packed form of the state, using `write_chain` to encode chain ids.
     pub(crate) fn pack_with(&self, writer: &mut Writer, write_chain: &mut dyn FnMut(&mut Writer, &ChainId)) {
         let tables = Tables::of(self);
         tables.write(writer, write_chain);
@@ -67,7 +64,7 @@ impl DocumentState {
         })
     }
 
-    /// Decodes what [`Self::pack_with`] wrote.
+    /// Decodes the output of [`Self::pack_with`], using `read_chain` to decode chain ids.
     pub(crate) fn unpack_with(
         reader: &mut Reader<'_>,
         read_chain: &dyn Fn(&mut Reader<'_>) -> Result<ChainId, DecodeError>,
@@ -132,7 +129,7 @@ impl DocumentState {
     }
 }
 
-/// Tables of shared values, each with its index.
+/// Dictionaries of the chains, notes and events in a state, which the packed form refers to by index.
 struct Tables<'s> {
     chains: BTreeMap<ChainId, u64>,
     notes: BTreeMap<&'s str, u64>,
@@ -171,7 +168,7 @@ impl<'s> Tables<'s> {
         }
     }
 
-    /// Writes a head. Most heads are in the table of events; one without effect is not.
+    /// Encodes a head as an index into the event table, or as a full id if it is not in that table.
     fn write_head(&self, writer: &mut Writer, id: &EventId) {
         match self.events.get(id) {
             Some(place) => writer.varint(place + 1),
@@ -187,7 +184,7 @@ fn places<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, u64> {
     items.collect::<BTreeSet<T>>().into_iter().zip(0..).collect()
 }
 
-/// Writes lists by ascending path. Each path omits the part that it shares with the previous one.
+/// Encodes lists by ascending path, prefix-compressing each path against the previous one.
 fn write_by_path<T>(
     writer: &mut Writer,
     lists: &BTreeMap<Arc<str>, Vec<T>>,

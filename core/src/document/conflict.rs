@@ -1,20 +1,20 @@
-//! Conflicts: values that lost, and the value that won. A write that has seen them ends the conflict.
+//! Conflict reporting: the values that lost and the value that won. A later write that has seen them all resolves it.
 
 use std::ops::Bound;
 
 use super::{DELETED_PATH, DocumentState, Stamp, Stamped};
 use crate::json::pointer::unescape;
 
-/// Prefix of annotations that only nodes read and write.
+/// Prefix of internal annotations, which only nodes read and write.
 pub const NODE_ANNOTATIONS: &str = "meta.driftless.dev/";
 
-/// Returns whether only nodes read and write a register.
+/// Returns whether a register path is an internal annotation, which only nodes read and write.
 pub fn is_of_nodes(path: &str) -> bool {
     let annotation = path.strip_prefix("/metadata/annotations/");
     annotation.is_some_and(|annotation| unescape(annotation).starts_with(NODE_ANNOTATIONS))
 }
 
-/// The reason why a register hides a value that no later write has superseded.
+/// Why a value that no later write has superseded is nevertheless not visible in the document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConflictKind {
     /// Different values of one register, or a value and its removal, were written concurrently.
@@ -25,7 +25,7 @@ pub enum ConflictKind {
     DeletedUnder,
 }
 
-/// At least one value or removal that lost, with its winner.
+/// A conflict in one register: the values or removals that lost, and the value that won.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
     /// Path of the losers' register.
@@ -34,16 +34,16 @@ pub struct Conflict {
     pub winner: Stamped,
     /// Losing values, greatest stamp first.
     pub losers: Vec<Stamped>,
-    /// Removals that lost to the register's value, greatest stamp first. A hidden register lists none.
+    /// Removals that lost to the register's value, greatest stamp first. Empty unless the kind is `Concurrent`.
     pub removals: Vec<Stamp>,
     /// The reason for the loss.
     pub kind: ConflictKind,
 }
 
 impl DocumentState {
-    /// Returns the conflicts by ascending path, one for each register with losers.
+    /// Returns the conflicts by ascending path, one for each register with losing writes.
     ///
-    /// Equal values from concurrent writes are no conflict, and neither are values that only nodes read.
+    /// Concurrent writes of equal values are not a conflict, and internal annotations are skipped.
     pub fn conflicts(&self) -> Vec<Conflict> {
         let deletion = self.values(DELETED_PATH).first();
         let conflict_at = |(path, values): (&str, &[Stamped])| match deletion {
@@ -57,7 +57,7 @@ impl DocumentState {
             }),
             None => self.conflict_at(path, values),
         };
-        // Paths that begin with another one follow it at once. So most registers need no search.
+        // In sorted order, a path is directly followed by the paths that it prefixes, so most registers need no search.
         let mut following = self.registers.keys().skip(1);
         let may_lose = |(path, values): &(&str, &[Stamped])| {
             let may_be_hidden = following.next().is_some_and(|next| next.starts_with(path));
@@ -110,7 +110,7 @@ pub(crate) fn is_empty_map(text: &str) -> bool {
     inner.is_some_and(|inner| inner.trim().is_empty())
 }
 
-/// Returns whether two JSON texts have an equal meaning.
+/// Returns whether two JSON texts parse to equal values.
 pub(crate) fn same_value(a: &str, b: &str) -> bool {
     let parse = |text| serde_json::from_str::<serde_json::Value>(text).ok();
     a == b || matches!((parse(a), parse(b)), (Some(a), Some(b)) if a == b)

@@ -1,13 +1,13 @@
-//! The extent of a scope's chains in one document.
+//! A compact version vector that records how far each chain reaches within one document.
 
 use serde::{Deserialize, Serialize};
 
 use crate::event::ChainId;
 use crate::event::version_vector::drop_closed;
 
-/// A sequence number for each of a few chains, in the order of the chains.
+/// A small version vector without event ids: one sequence number per chain, sorted by chain.
 ///
-/// Retired boots are not listed, as in a [`crate::event::version_vector::Vector`].
+/// As in [`crate::event::version_vector::VersionVector`], the chains of fenced writer epochs are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Chains(Vec<(ChainId, u64)>);
 
@@ -36,7 +36,7 @@ impl Chains {
         self.seq(chain) >= seq
     }
 
-    /// Returns the number of a chain, 0 if there is none, and [`u64::MAX`] for a retired boot.
+    /// Returns a chain's sequence number: 0 if it is not listed, and [`u64::MAX`] if its writer epoch is fenced.
     pub(crate) fn seq(&self, chain: &ChainId) -> u64 {
         let listed = |chain: &ChainId| {
             let found = self.0.binary_search_by_key(chain, |(chain, _)| *chain);

@@ -1,10 +1,10 @@
 //! Applies a concurrent event to an entry without replaying the entry's history.
 //!
-//! An event changes only the registers that it writes, and there it supersedes the writes that its author had seen.
-//! So it is enough to know which of these writes are concurrent with it. The state alone often shows that, and
-//! otherwise a [`Window`] over the concurrent events does. The result equals [`DocumentState::rebuild`].
+//! An event changes only the registers that it writes, where it supersedes the writes that its author had seen. It is
+//! therefore enough to know which existing writes are concurrent with it. The state alone often shows that; otherwise a
+//! [`CausalWindow`] over the concurrent events does. The result equals [`DocumentState::rebuild`].
 //!
-//! The caller must hold all dependencies of the event, and the entry's scope must have no forks.
+//! The replica must store all dependencies of the event, and the entry's scope must have no forks.
 
 mod snapshot;
 mod trimmed;
@@ -24,16 +24,16 @@ pub(crate) use window::{MergeBase, Window};
 type Removal = (Stamp, Box<Referred>);
 
 impl DocumentState {
-    /// Returns whether both states show the same values and conflicts.
+    /// Returns whether two states have the same visible values and conflicts.
     pub(crate) fn shows_same(&self, other: &Self) -> bool {
         self.is_live() == other.is_live()
             && self.registers == other.registers
             && self.removals == other.removals
     }
 
-    /// Returns whether no window helps to apply an event, so that the state has to be rebuilt.
+    /// Returns whether an event cannot be applied incrementally, even with a window, so that the state must be rebuilt.
     ///
-    /// A new first event changes which events count for the generation, and the state does not know these.
+    /// That includes a new first event, which changes which events count towards the generation.
     pub(crate) fn needs_rebuild_for(&self, event: &Event, effect: Effect) -> bool {
         let header = event.header();
         let precedes_first = self.first.is_some_and(|first| Stamp::of(event) < first);
@@ -42,7 +42,8 @@ impl DocumentState {
             || (precedes_first && self.competes(event, &Role::of(event, effect)))
     }
 
-    /// Applies a concurrent event if the state shows which writes it has seen. On error the state is unchanged.
+    /// Applies a concurrent event if the state alone determines which writes it supersedes. On error the state is
+    /// unchanged.
     pub(crate) fn apply_concurrent(&mut self, event: &Event, effect: Effect) -> Result<(), NeedsHistory> {
         let header = event.header();
         let role = Role::of(event, effect);
@@ -51,7 +52,7 @@ impl DocumentState {
             let values = self.values(operation.path());
             let stamps = values.iter().map(|stamped| &stamped.stamp);
             let mut stamps = stamps.chain(self.removals(operation.path()));
-            // An empty register does not list the removals that would lose to a new value.
+            // An empty register does not retain its removals, which a new concurrent value would have to list.
             (!values.is_empty() || matches!(operation, Operation::Delete { .. }))
                 && stamps.all(|stamp| stamp.lamport >= header.lamport || has_seen(stamp))
         };
@@ -62,9 +63,10 @@ impl DocumentState {
         Ok(())
     }
 
-    /// Applies an event that a window [admits](Window::admits), and extends the window with it.
+    /// Applies an event that a window [admits](CausalWindow::admits), and adds it to the window.
     ///
-    /// Fails if the window has too many concurrent branches. The state is then unchanged, and the window useless.
+    /// Fails if the window has too many concurrent branches. The state is then unchanged, and the window must be
+    /// discarded.
     pub(crate) fn apply_within(
         &mut self,
         window: &mut Window,
@@ -77,13 +79,14 @@ impl DocumentState {
         Ok(())
     }
 
-    /// Returns whether an event writes to the present incarnation.
+    /// Returns whether an event's operations apply to the current incarnation.
     fn competes(&self, event: &Event, role: &Role) -> bool {
         role.is_executed() && event.header().incarnation == self.incarnation
     }
 
-    /// Adds an event beside the heads that it has not seen. `hidden` returns the concurrent removals of an empty
-    /// register.
+    /// Merges a concurrent event into the state, keeping the heads that it does not depend on.
+    ///
+    /// `hidden` returns the concurrent removals of an empty register, which the state does not retain.
     fn join(
         &mut self,
         event: &Event,
@@ -110,7 +113,7 @@ impl DocumentState {
         self.advance_last(stamp);
     }
 
-    /// Replaces the writes of one register that an operation has seen, and keeps the others.
+    /// Applies one operation to its register, replacing the writes that it has seen and keeping the concurrent ones.
     fn write_beside(
         &mut self,
         operation: &Operation,

@@ -1,8 +1,7 @@
-//! Joins: fields for which an order among the values decides between concurrent ones, instead of stamps.
+//! Lattice joins: fields where the highest-ranked concurrent value wins, regardless of stamps.
 //!
-//! A join replaces a conflict. Values of lower rank are neither shown nor listed, and remain only in the
-//! history. It applies only to concurrent writes. A later write that has seen the result may set any value,
-//! even a lower one.
+//! A join is not reported as a conflict: lower-ranked values remain only in the history. It applies only to concurrent
+//! writes, so a later write may set any value, even a lower one.
 
 use super::automerge::Standing;
 use crate::name::Kind;
@@ -11,7 +10,7 @@ use crate::name::Kind;
 const JOINS: [(Kind, &str, &[&str]); 2] = [
     // A stop of a rollout must prevail over concurrent changes of its state.
     (Kind::Rollout, "/spec/state", &["\"Run\"", "\"Pause\"", "\"Abort\"", "\"Undo\""]),
-    // A concurrent write must not clear the mark of a release that is unfit to run.
+    // A concurrent write must not un-yank a release.
     (Kind::Release, "/spec/yanked", &["false", "true"]),
 ];
 

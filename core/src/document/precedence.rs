@@ -1,4 +1,4 @@
-//! The order of concurrent values that transactions wrote, which is the same in every entry that they touch.
+//! Orders concurrent values written by transactions, so that the same transaction wins in every entry.
 
 use std::cmp::Reverse;
 
@@ -9,14 +9,15 @@ use crate::event::transaction::TransactionMark;
 use crate::ids::EventId;
 
 impl DocumentState {
-    /// Returns the key by which a value with this stamp competes with concurrent ones. The greatest wins.
+    /// Returns the sort key of a value among concurrent ones: its transaction's key, or else its stamp. The greatest
+    /// wins.
     pub fn precedence(&self, stamp: Stamp) -> Stamp {
         let referred = self.origins.get(&stamp.id);
         let ranked = referred.and_then(|referred| Some((referred.mark?, &referred.origin)));
         ranked.map_or(stamp, |(mark, origin)| mark.precedence(&origin.chain, origin.author_seq))
     }
 
-    /// Moves the winner of each register to its front.
+    /// Sorts each register's values by descending precedence, so that the winner comes first.
     pub(super) fn sort_by_precedence(&mut self) {
         if self.origins.values().all(|referred| referred.mark.is_none()) {
             return;
@@ -28,7 +29,7 @@ impl DocumentState {
         self.registers = registers;
     }
 
-    /// Appends the marks of all origins to the packed form, or nothing if none has one.
+    /// Appends the transaction marks of all origins to the packed form, or nothing if no origin has one.
     pub(super) fn pack_marks(&self, writer: &mut Writer) {
         if self.origins.values().any(|referred| referred.mark.is_some()) {
             let unranked = TransactionMark { index: 0, rank: 0 };
@@ -36,7 +37,7 @@ impl DocumentState {
         }
     }
 
-    /// Reads what [`Self::pack_marks`] wrote.
+    /// Decodes the optional transaction marks that [`Self::pack_marks`] wrote.
     pub(super) fn unpack_marks(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         if reader.remaining() > 0 {
             for referred in self.origins.values_mut() {

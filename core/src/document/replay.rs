@@ -1,4 +1,4 @@
-//! Rebuilds a document's state by executing every event, each at its own dependencies.
+//! Rebuilds a document's state by replaying all its events in causal order.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,21 +14,21 @@ use super::{
 use crate::event::{ChainId, Event, Operation};
 use crate::ids::EventId;
 
-/// The reason why a state cannot be rebuilt.
+/// Why a document's state cannot be rebuilt from its events.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// The set is incomplete: it lacks a dependency that no checkpoint covers.
+    /// The history is incomplete: a dependency is missing, and no checkpoint has compacted it.
     #[error("event {event} depends on {dependency}, which is missing")]
     MissingDependency {
-        /// The event.
+        /// The event whose dependency is missing.
         event: EventId,
         /// The missing dependency.
         dependency: EventId,
     },
-    /// The merge engine refused a change.
+    /// Automerge rejected a change.
     #[error("the merge engine refused a change")]
     Engine(#[from] AutomergeError),
-    /// The merge engine panicked, and its state was discarded.
+    /// Automerge panicked, and its state was discarded.
     #[error("the merge engine panicked")]
     Panicked,
 }
@@ -42,7 +42,7 @@ pub(super) fn rebuild<'a>(
     let on_automerge = || catch_unwind(AssertUnwindSafe(|| projection.standing()));
     let mut standing = match ancestry::standing(&history, |step| is_shown(step, projection.incarnation)) {
         Some(standing) => {
-            // So each test of this crate compares the two.
+            // In this crate's tests, every rebuild cross-checks the vector clock result against automerge.
             #[cfg(test)]
             assert_eq!(Some(&standing), on_automerge().ok().and_then(Result::ok).as_ref());
             standing
@@ -68,7 +68,7 @@ impl<'h, 'a> Projection<'h, 'a> {
         Self { history, incarnation }
     }
 
-    /// Returns the executed steps of the incarnation. All other steps count only as causes.
+    /// Iterates over the steps that apply to the visible incarnation. All others serve only as causal dependencies.
     fn shown(&self) -> impl Iterator<Item = &'h Step<'a>> + Clone {
         let steps = &self.history.steps;
         let incarnation = self.incarnation;
@@ -106,9 +106,9 @@ impl<'h, 'a> Projection<'h, 'a> {
         engine.standing()
     }
 
-    /// Returns the values of a checkpoint that no other checkpoint has superseded.
+    /// Iterates over the values of a checkpoint that no other checkpoint supersedes.
     ///
-    /// Another checkpoint has superseded a value if it covers the value's event and does not hold the value.
+    /// Another checkpoint supersedes a value if it compacts the value's event but does not contain the value.
     fn kept<'c>(&'c self, checkpoint: &'c Checkpoint) -> impl Iterator<Item = (&'c str, &'c Stamped)> {
         let values = checkpoint
             .registers
@@ -190,9 +190,9 @@ fn writes_of(operations: &[Operation], stamp: Stamp) -> Vec<Write<'_>> {
     writes
 }
 
-/// The values of the checkpoints, with one change for each event that set them.
+/// The automerge changes that load the checkpoints' values, one per event that set them.
 ///
-/// A value that two checkpoints carry is therefore a single value.
+/// A value that two checkpoints carry is therefore loaded only once.
 struct Seeds {
     changes: BTreeMap<EventId, usize>,
 }
@@ -227,10 +227,10 @@ impl Seeds {
     }
 }
 
-/// Actors of the merge engine: one for each author and boot.
+/// Assigns automerge actor ids, normally one per author and writer epoch.
 ///
-/// Automerge requires that the changes of an actor descend from each other. A chain that violates this gets
-/// another actor.
+/// Automerge requires each change of an actor to descend from its previous one. A chain that violates this gets a new
+/// actor.
 #[derive(Default)]
 struct Actors {
     branches: BTreeMap<ChainId, Branch>,

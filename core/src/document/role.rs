@@ -1,21 +1,22 @@
-//! Classifies an event by what executing it does to its document.
+//! Classifies an event by what applying it does to its document.
 
 use super::Effect;
 use super::checkpoint::Checkpoint;
 use crate::event::{Event, Operation};
 
-/// The result of executing an event.
+/// What applying an event does to its document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Executes the event's operations.
+    /// The event's operations are applied.
     Operations,
-    /// The event is a checkpoint and replaces everything that it covers.
+    /// The event is a checkpoint, which replaces the events that it compacts.
     Checkpoint(Box<Checkpoint>),
-    /// The event changes nothing, but replicas may have pruned the events that it covers.
+    /// The event is an invalidated checkpoint. It sets no values, but replicas may have pruned the events that it
+    /// compacts.
     Covering(Box<Checkpoint>),
     /// The event is a snapshot of an entry. It changes nothing while the events before it are present.
     Snapshot,
-    /// The event changes nothing until an upgrade of this software.
+    /// The event needs a newer release, and changes nothing until this node is upgraded.
     Unknown { version: u32 },
     /// The event changes nothing.
     Void,

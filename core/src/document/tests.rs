@@ -180,7 +180,7 @@ pub(crate) fn sorted(ids: &[EventId]) -> Vec<EventId> {
     ids
 }
 
-/// Builds histories by hand, from authors and dependencies.
+/// Test builder for a document's history, from explicit authors and dependencies.
 #[derive(Default)]
 pub(crate) struct Story {
     pub(crate) events: BTreeMap<EventId, (Event, Effect)>,

@@ -1,11 +1,11 @@
-//! Views: conversion between the JSON of a resource and the registers of its document.
+//! Conversion between the nested JSON of a resource and the flat registers of its document.
 //!
-//! People and programs use nested JSON. A document holds flat registers under RFC 6901 paths. [`resource`]
-//! builds the JSON from the registers, and [`flatten`] splits it again. [`difference`] returns the operations
-//! that lead from the present state to the wanted one.
+//! API clients use nested JSON, while a document stores one register per RFC 6901 path. [`resource`] builds the JSON
+//! from the registers, and [`flatten`] splits it again. [`difference`] returns the operations that turn the current
+//! state into the desired one.
 //!
-//! Some fields follow from the document's name or are derived: kind, name, uid, generation and times.
-//! [`resource`] adds them, and [`flatten`] ignores them. They are never registers.
+//! Some fields are derived from the document's name or history: kind, name, uid, generation and timestamps.
+//! [`resource`] adds them and [`flatten`] ignores them, so they are never stored as registers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -27,7 +27,7 @@ const IMPLIED: [&str; 2] = ["apiVersion", "kind"];
 const IMPLIED_METADATA: [&str; 7] =
     ["name", "namespace", "uid", "generation", "creationTimestamp", "resourceVersion", "managedFields"];
 
-/// The reason why JSON does not fit into the registers of a document.
+/// Why a JSON resource cannot be split into the registers of a document.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FlattenError {
     /// A resource and its metadata must be maps.
@@ -42,9 +42,9 @@ pub enum FlattenError {
     /// One value is too large.
     #[error("the value at {path:?} takes {bytes} bytes, more than {VALUE_BYTES_MAX}")]
     ValueTooLarge {
-        /// The register.
+        /// Path of the oversized value.
         path: String,
-        /// Its JSON text, in bytes.
+        /// Size of its JSON text in bytes.
         bytes: usize,
     },
     /// The resource has too many values.
@@ -57,8 +57,8 @@ pub enum FlattenError {
 
 /// Builds the nested resource of a document from the winning values, and adds the implied fields.
 ///
-/// If a register and deeper paths coexist, the resource shows the deeper ones. The caller must add
-/// `resourceVersion`, because it belongs to the replica that answers.
+/// If a register and deeper paths coexist, the deeper ones win. The caller must add `resourceVersion`, which is
+/// specific to the serving replica.
 pub fn resource(document: &Document, state: &DocumentState) -> Value {
     let mut root = nested(state.registers().map(winner));
     root.insert("apiVersion".into(), API_VERSION.into());
@@ -77,15 +77,15 @@ pub fn resource(document: &Document, state: &DocumentState) -> Value {
     Value::Object(root)
 }
 
-/// Builds only the fields of a resource whose pointers begin with one of `prefixes`, which must ascend.
+/// Builds only the fields of a resource whose pointers start with one of `prefixes`, which must be sorted.
 pub fn part(state: &DocumentState, prefixes: &[&str]) -> Value {
     Value::Object(nested(prefixes.iter().flat_map(|prefix| state.registers_from(prefix)).map(winner)))
 }
 
-/// Parses the value that a register shows.
+/// Parses the winning value of a register.
 fn winner<'a>((path, values): (&'a str, &[Stamped])) -> (&'a str, Value) {
     let text = &*values[0].value;
-    // Most values are texts without escapes, which need no parser.
+    // Most values are strings without escapes, which need no parser.
     let is_plain = |text: &&str| text.bytes().all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
     match text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).filter(is_plain) {
         Some(plain) => (path, plain.into()),
@@ -93,10 +93,9 @@ fn winner<'a>((path, values): (&'a str, &[Stamped])) -> (&'a str, Value) {
     }
 }
 
-/// Nests values by their pointers, which must ascend.
+/// Builds a nested JSON object from values keyed by JSON pointer, which must be sorted.
 ///
-/// If a pointer coexists with deeper ones, the result shows the deeper ones. It omits a value of the whole
-/// document.
+/// If a pointer coexists with deeper ones, the deeper ones win. A value at the root pointer is ignored.
 pub fn nested<'a>(registers: impl IntoIterator<Item = (&'a str, Value)>) -> Map<String, Value> {
     // Pointers below one map are adjacent, so each map opens once. `open` holds the maps around the last
     // value, each with its key in the map before it.
@@ -118,7 +117,7 @@ pub fn nested<'a>(registers: impl IntoIterator<Item = (&'a str, Value)>) -> Map<
     root.into_iter().collect()
 }
 
-/// The entries of a map that is not complete yet. Of two with one key, the later one counts.
+/// The entries of a JSON object under construction. For a duplicate key, the later entry wins.
 type Entries = Vec<(String, Value)>;
 
 /// Closes all open maps except the first `leave`, and adds each to its parent.
@@ -151,17 +150,17 @@ pub fn flatten(resource: &Value) -> Result<BTreeMap<String, Arc<str>>, FlattenEr
     Ok(flat.registers.into_iter().collect())
 }
 
-/// Returns the operations, by ascending path, that make the document show `wanted`.
+/// Returns the operations, sorted by path, that make the document's visible values equal `wanted`.
 ///
-/// A value that the document already shows is written again only to clear a conflict. For a deleted or absent
-/// document the function writes every value, because the event starts a new incarnation.
+/// An unchanged value is rewritten only to resolve a conflict. For a deleted or absent document every value is written,
+/// because the event starts a new incarnation.
 pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) -> Vec<Operation> {
     let put =
         |(path, value): (&String, &Arc<str>)| Operation::Put { path: path.clone(), value: value.clone() };
     if !state.is_live() {
         return wanted.iter().map(put).collect();
     }
-    // Both sides ascend by path, so one walk pairs them.
+    // Both sides are sorted by path, so this is a merge join.
     let mut operations = Vec::new();
     let mut rest = wanted.iter().peekable();
     let mut registers = state.registers().peekable();
@@ -185,11 +184,11 @@ pub fn difference(state: &DocumentState, wanted: &BTreeMap<String, Arc<str>>) ->
     operations
 }
 
-/// Registers collected so far.
+/// Accumulates the registers of a resource while enforcing the size limits.
 struct Flat {
     registers: Vec<(String, Arc<str>)>,
     bytes: usize,
-    /// Room for the text of one value.
+    /// Reusable buffer for the JSON text of one value.
     text: Vec<u8>,
 }
 

@@ -3,11 +3,11 @@
 //! All hashed and signed data uses this encoding and never a serialisation library, so its bytes stay stable.
 //! A reader checks every length against the remaining bytes before it allocates.
 
-/// The bytes at this place are not a valid encoding.
+/// A decoding failure, with the field that was malformed and its byte offset.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {what} at byte {at}")]
 pub struct DecodeError {
-    /// The value that the reader expected.
+    /// Name of the field that was being decoded, or of the rule that it violates.
     pub what: &'static str,
     /// Offset of the error.
     pub at: usize,
@@ -57,12 +57,12 @@ impl Writer {
     }
 }
 
-/// Returns the bytes that [`Writer::blob`] appends for a value of this length.
+/// Returns the number of bytes that [`BinaryWriter::blob`] appends for a value of this length.
 pub(crate) fn blob_bytes(length: usize) -> usize {
     varint_bytes(length as u64) + length
 }
 
-/// Returns the bytes that [`Writer::varint`] appends for a value.
+/// Returns the number of bytes that [`BinaryWriter::varint`] appends for a value.
 pub(crate) fn varint_bytes(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
@@ -90,7 +90,7 @@ impl<'a> Reader<'a> {
         self.bytes.len() - self.at
     }
 
-    /// Returns an error at the present offset.
+    /// Creates a decoding error at the current offset.
     pub fn fault(&self, what: &'static str) -> DecodeError {
         DecodeError { what, at: self.at }
     }

@@ -1,21 +1,20 @@
-//! Packs: the compact form of records that travel together.
+//! Packs: the compact wire format for a batch of log records.
 //!
-//! A signed and stored record stands alone. Records that travel together share authors and follow each other
-//! in their chains. A pack therefore names each chain once, and omits every id that the receiver computes
-//! anyway.
+//! A stored record is self-contained, but records that are sent together share authors and are often consecutive in
+//! their chains. A pack therefore lists each chain once, and omits every id that the receiver can compute.
 //!
-//! A pack separates its data by how it compresses. Signatures and remaining ids do not compress, so they form
-//! the noise. Operations are separate from the other fields, because similar data compresses better together.
+//! Data is grouped by how well it compresses. Signatures and the remaining ids are incompressible and go in `noise`.
+//! Operations are separated from the other fields, because similar data compresses better together.
 //!
 //! ```text
-//! plain = length of facts varint | facts | operations        noise = signatures and ids
-//! facts of a record = place | the record's fields in their order, without operations, signature, ids
-//! place = chain varint (0: a new one, else its number) * 2 + 1 if it follows the chain's last record in the pack
-//!       | new: author [32], boot [16] | not following: first seq varint, whether it has a previous u8
+//! plain = length of fields varint | fields | operations        noise = signatures and ids
+//! fields of a record = link | the record's fields in their order, without operations, signature, ids
+//! link = chain varint (0: a new one, else its number) * 2 + 1 if it follows the chain's last record in the pack
+//!      | new: author [32], epoch [16] | not following: first seq varint, whether it has a previous u8
 //! ```
 //!
-//! Packing hashes nothing. Reading a pack decodes its records, which computes all ids. A pack with a wrongly
-//! omitted link yields other ids, so its signatures do not match.
+//! Packing computes no hashes. Unpacking decodes the records, which computes all ids, so a wrongly omitted link yields
+//! different ids and fails signature verification.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,13 +28,13 @@ use crate::ids::{Author, Boot, FleetId};
 use crate::log::Entry;
 use crate::name::{NAME_BYTES_MAX, NAME_LABEL_BYTES_MAX, Scope};
 
-/// Most tagged extensions of one event.
+/// Maximum number of header extensions in one event.
 const EXTENSIONS_MAX: usize = 64;
 
-/// Records in the form in which nodes send them.
+/// A batch of log records in wire format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pack {
-    /// The data that compresses.
+    /// The compressible data: record fields and operations.
     pub plain: Vec<u8>,
     /// The data that does not compress: signatures and ids.
     pub noise: Vec<u8>,
@@ -51,17 +50,17 @@ pub struct Unpacked {
 }
 
 impl Pack {
-    /// Packs entries of the log, each with its scope.
+    /// Packs log entries, each given with its scope.
     ///
     /// # Panics
-    /// If the bytes of an entry are no record. The log checks the entries that it reads.
+    /// If an entry's bytes are not a valid record. The log validates the entries that it reads.
     pub fn of<'a>(entries: impl Iterator<Item = (&'a Scope, &'a Entry)>) -> Self {
         let mut chains: BTreeMap<(&Scope, ChainId), (u64, u64)> = BTreeMap::new();
         let mut split = Split::default();
         for (scope, entry) in entries {
             let count = chains.len() as u64;
             let known = chains.get(&(scope, entry.chain)).copied();
-            // Boot retirements form no chain, and none links to the one before.
+            // Epoch fences are not hash-linked, so one never follows another.
             let follows = !entry.chain.is_closing()
                 && known.is_some_and(|(_, last_seq)| last_seq + 1 == entry.first_seq);
             let number = known.map_or(count + 1, |(number, _)| number);
@@ -99,7 +98,7 @@ impl Pack {
     }
 }
 
-/// A walk through the fields of a record. Implementations decide what happens to each field.
+/// A visitor over the fields of an encoded record, shared by packing and unpacking.
 trait Fields {
     fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError>;
     fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError>;
@@ -113,7 +112,7 @@ trait Fields {
         if count > max as u64 { Err(self.fault(what)) } else { Ok(count) }
     }
 
-    /// Walks the fields of a group after its place in the chain: see [`crate::event::record::group`].
+    /// Visits the fields of a group that follow its chain link: see [`crate::event::record::group`].
     fn group(&mut self) -> Result<(), DecodeError> {
         if self.byte("succeeds")? == 1 {
             self.noise(16, "boot before")?;
@@ -156,20 +155,20 @@ trait Fields {
         self.operations()
     }
 
-    /// Walks the fields of a gap after its place in the chain.
+    /// Visits the fields of a gap that follow its chain link.
     fn gap(&mut self) -> Result<(), DecodeError> {
         self.blob(NAME_BYTES_MAX, "gap scope")?;
         self.varint("gap length")?;
         self.noise(32, "gap last")
     }
 
-    /// Walks the fields of a fork after its place in the chain: two complete records.
+    /// Visits the fields of a fork that follow its chain link: two complete records.
     fn fork(&mut self) -> Result<(), DecodeError> {
         self.blob(GROUP_BYTES_MAX, "branch")?;
         self.blob(GROUP_BYTES_MAX, "branch")
     }
 
-    /// Walks the fields of a boot retirement after its place: the scope, a vector and the signature.
+    /// Visits the fields of an epoch fence that follow its chain link: scope, version vector and signature.
     fn closing(&mut self) -> Result<(), DecodeError> {
         self.blob(NAME_BYTES_MAX, "closing scope")?;
         self.blob(GROUP_BYTES_MAX, "closing vector")?;
@@ -187,7 +186,7 @@ trait Fields {
     }
 }
 
-/// Splits records into the parts of a pack.
+/// Splits records into the three streams of a pack: fields, operations and incompressible data.
 #[derive(Default)]
 struct Split {
     facts: Writer,
@@ -264,7 +263,7 @@ impl Fields for SplitFields<'_, '_> {
     }
 }
 
-/// Rebuilds records from the parts of a pack.
+/// Reassembles encoded records from the three streams of a pack.
 struct Join<'a> {
     facts: Reader<'a>,
     operations: Reader<'a>,
@@ -273,7 +272,7 @@ struct Join<'a> {
 }
 
 impl Join<'_> {
-    /// Rebuilds one record and returns the index of its chain.
+    /// Reassembles the next record into `self.record`, and returns the index of its chain in `chains`.
     fn place(&mut self, chains: &mut Vec<(ChainId, Option<Head>)>) -> Result<usize, DecodeError> {
         let place = self.facts.varint("place")?;
         let code = self.facts.byte("record type")?;

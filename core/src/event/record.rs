@@ -15,26 +15,26 @@ use super::version_vector::Head;
 use crate::ids::{Author, Boot, EventId, FleetId};
 use crate::name::Scope;
 
-/// Largest encoding of a group, in bytes. An author finishes a group before it exceeds this.
+/// Maximum encoded size of a group in bytes. An author starts a new group before exceeding it.
 pub const GROUP_BYTES_MAX: usize = 512 * 1024;
 
-/// Largest place in a chain. Far higher places stand for forks: see [`Fork::head`].
+/// Maximum sequence number of an event in a chain. Far higher numbers encode forks: see [`Fork::head`].
 pub const SEQ_MAX: u64 = 1 << 62;
 
-/// An entry of the log.
+/// A record of the event log: signed events, a gap, a fork proof or an epoch fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     /// Events under one signature.
     Group(Group),
-    /// Pruned events: checkpoints cover them, and no replica keeps them.
+    /// A placeholder for events that were compacted into checkpoints and pruned.
     Gap(Gap),
     /// The proof that a chain forks.
     Fork(Box<Fork>),
-    /// The retirement of an author's boots.
+    /// An epoch fence, which ends an author's earlier writer epochs.
     Closing(Box<Closing>),
 }
 
-/// The signature is not the author's. This copy is worthless, but the ids in it stay valid.
+/// A record's signature does not match its author. This copy must be discarded, but its event ids are not tainted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the signature of {author:?} does not match")]
 pub struct BadSignature {
@@ -63,7 +63,7 @@ impl Record {
         }
     }
 
-    /// Returns the `author_seq` of the first place.
+    /// Returns the first sequence number that the record occupies in its chain.
     pub fn first_seq(&self) -> u64 {
         match self {
             Self::Group(group) => group.first_seq(),
@@ -73,7 +73,7 @@ impl Record {
         }
     }
 
-    /// Returns the id of the event before the first place.
+    /// Returns the id of the event that precedes the record in its chain.
     pub fn previous(&self) -> Option<EventId> {
         match self {
             Self::Group(group) => group.previous(),
@@ -82,7 +82,7 @@ impl Record {
         }
     }
 
-    /// Returns the last place and its id.
+    /// Returns the last sequence number that the record occupies in its chain, with its id.
     pub fn last(&self) -> Head {
         match self {
             Self::Group(group) => Head { seq: group.last_seq(), id: group.last_id() },
@@ -92,7 +92,7 @@ impl Record {
         }
     }
 
-    /// Encodes the record. [`Record::decode`] rebuilds equal ids from the result.
+    /// Encodes the record. [`LogRecord::decode`] recomputes the same event ids from the result.
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         match self {
@@ -104,10 +104,10 @@ impl Record {
         writer.bytes
     }
 
-    /// Rebuilds the events of `fleet` and computes their ids. It does not check signatures.
+    /// Decodes a record of `fleet` and computes its event ids, without checking signatures.
     ///
-    /// Costs one BLAKE3 over each header and its operations. Invalid bytes give an error. Memory use is
-    /// proportional to their length.
+    /// Costs one BLAKE3 over each header and its operations. Invalid bytes give an error. Memory use is proportional to
+    /// their length.
     pub fn decode(fleet: FleetId, bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if bytes.len() > GROUP_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! What the events of embedded stores carry beyond register writes: transaction marks and log appends.
+//! Transaction marks and log appends: what events of embedded stores carry besides register writes.
 //!
 //! Release 0.2.0 stores and relays both without interpreting them.
 
@@ -9,14 +9,14 @@ use crate::name::Kind;
 /// Code of the operation that appends a JSON value to a log. Its path only orders the appends of one event.
 pub const OPERATION_APPEND: u8 = 3;
 
-/// The membership of an event in a transaction, which is a sequence of consecutive events of one chain.
+/// Marks an event as part of a transaction, which is a sequence of consecutive events of one chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransactionMark {
     /// Number of the transaction's events before this one.
     pub index: u64,
-    /// The rank that all values of the transaction have among concurrent values, in place of their Lamport times.
+    /// The priority of all the transaction's values against concurrent values, used instead of their Lamport times.
     ///
-    /// It is 0 if each value competes by its own stamp, which is how release 0.2.0 decides.
+    /// If it is 0, each value competes by its own stamp, as in release 0.2.0.
     pub rank: u64,
 }
 
@@ -59,7 +59,7 @@ impl Operation {
 }
 
 impl Event {
-    /// Returns whether the event only appends to a log. It changes no register, and counts only as a cause.
+    /// Returns whether the event only appends to a log. Such an event changes no register.
     pub fn is_append(&self) -> bool {
         self.header.document.kind() == Kind::Entry
             && !self.operations.is_empty()

@@ -1,11 +1,10 @@
-//! Version vectors: the exact set of events that a replica holds of a scope.
+//! Version vectors: the exact set of events that a replica stores for a scope.
 //!
-//! Events enter a replica in chain order, so the last event of each chain stands for all earlier ones. Two
-//! vectors are enough to compute the difference between two replicas, whatever its size.
+//! Events enter a replica in chain order, so the last event of each chain implies all earlier ones. Two vectors are
+//! enough to compute the difference between two replicas, whatever its size.
 //!
-//! Vectors do not list retired boots. Instead, one head per author, at [`ChainId::closing`], holds a time.
-//! The author has retired its boots that started before that time: see
-//! [`crate::event::record::boot_retirement`].
+//! Chains of fenced writer epochs are not listed. Instead, one head per author, under [`ChainId::closing`], holds the
+//! time before which that author's epochs are fenced: see [`crate::event::record::boot_retirement`].
 
 use std::collections::BTreeMap;
 
@@ -15,33 +14,33 @@ use super::ChainId;
 use super::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Author, Boot, Digest, EventId};
 
-/// Most chains in an encoded vector. The encoding omits further ones.
+/// Maximum number of chains in an encoded version vector. Further chains are omitted.
 ///
-/// Peers then send some events of a larger scope again. An author with very many chains thus cannot prevent
-/// others from comparing their vectors.
+/// Peers then resend some events, but an author with very many chains cannot prevent others from comparing their
+/// vectors.
 pub const CHAINS_MAX: usize = 16_384;
 
-/// The last event of a chain that a replica holds.
+/// Sequence number and id of the last event of a chain that a replica stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Head {
-    /// Place in the chain.
+    /// Sequence number in the chain.
     pub seq: u64,
     /// The event's id.
     pub id: EventId,
 }
 
 impl Head {
-    /// Returns the place of the fork if this head is a [`crate::event::record::fork::Fork`], not an event.
+    /// Returns the forked sequence number if this head denotes a [`crate::event::record::fork::Fork`], not an event.
     pub fn fork_place(&self) -> Option<u64> {
         (self.seq > u64::MAX / 2).then(|| u64::MAX - self.seq)
     }
 
-    /// Returns the last place at which all replicas with this head hold one common event.
+    /// Returns the sequence number of the chain's last undisputed event: the head itself, or the event before a fork.
     pub fn last_place(&self) -> u64 {
         self.fork_place().map_or(self.seq, |place| place.saturating_sub(1))
     }
 
-    /// Returns about how many records a replica lacks if it holds the chain up to `seq`.
+    /// Estimates how many records a replica lacks if it stores the chain only up to `seq`.
     fn beyond(&self, seq: u64) -> u64 {
         match self.fork_place() {
             Some(_) => u64::from(seq < self.seq),
@@ -50,10 +49,10 @@ impl Head {
     }
 }
 
-/// The head of every chain of a scope.
+/// A version vector: the head of every chain in a scope.
 ///
-/// Most scopes have a handful of chains, and a hub keeps several vectors for each of its edges. A vector is
-/// therefore a compact sorted list. A lookup takes logarithmic time, and an insertion linear time.
+/// It is a sorted list, because most scopes have a handful of chains and a hub keeps several vectors per edge. A lookup
+/// takes logarithmic time, and an insertion linear time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Vector(Vec<(ChainId, Head)>);
 
@@ -63,27 +62,27 @@ impl Vector {
         self.0.binary_search_by(|(found, _)| found.cmp(chain))
     }
 
-    /// Returns the head of a chain, if the replica holds any event of it.
+    /// Returns the head of a chain, or `None` if the vector does not list the chain.
     pub fn head(&self, chain: &ChainId) -> Option<Head> {
         self.find(chain).ok().map(|at| self.0[at].1)
     }
 
-    /// Returns whether the author has retired the boot of a chain. Replicas need no event of such a chain.
+    /// Returns whether a chain's writer epoch is fenced. Replicas need no event of such a chain.
     pub fn is_closed(&self, chain: &ChainId) -> bool {
         chain.boot.started_ms().is_some_and(|started_ms| started_ms < self.closed_before(&chain.author))
     }
 
-    /// Returns the time before which the author's boots are retired, or 0 if none is.
+    /// Returns the time before which the author's writer epochs are fenced, or 0 if there is no fence.
     pub fn closed_before(&self, author: &Author) -> u64 {
         self.head(&ChainId::closing(*author)).map_or(0, |head| head.seq)
     }
 
-    /// Returns whether the replica holds the event at `seq` of a chain, or the chain's boot is retired.
+    /// Returns whether the vector includes the event at `seq` of a chain, or the chain's writer epoch is fenced.
     pub fn covers(&self, chain: &ChainId, seq: u64) -> bool {
         self.seq(chain) >= seq
     }
 
-    /// Moves a chain's head forward. Ignores heads that are not ahead, and chains of retired boots.
+    /// Moves a chain's head forward. Ignores heads that are not ahead, and chains of fenced writer epochs.
     pub fn advance(&mut self, chain: ChainId, head: Head) {
         if self.is_closed(&chain) {
             return;
@@ -120,7 +119,7 @@ impl Vector {
         drop_closed(&mut self.0, |head| head.seq);
     }
 
-    /// Adds every head of `other` that is ahead. Costs the length of both vectors.
+    /// Raises this vector to the pointwise maximum of itself and `other`.
     pub fn join(&mut self, other: &Self) {
         let mut added = vec![];
         for (chain, head) in other.iter() {
@@ -137,9 +136,9 @@ impl Vector {
         }
     }
 
-    /// Returns the events that both vectors cover: the lower head of each common chain.
+    /// Returns the pointwise minimum of two vectors: the events that both include.
     ///
-    /// A chain in only one vector counts if the other vector shows that its boot is retired.
+    /// A chain of `self` is also kept if `other` has fenced its writer epoch.
     pub fn meet(&self, other: &Self) -> Self {
         let lower = |(chain, head): (ChainId, Head)| {
             if other.is_closed(&chain) {
@@ -161,19 +160,18 @@ impl Vector {
         self.0.len()
     }
 
-    /// Returns whether the vector covers nothing.
+    /// Returns whether the vector lists no chain.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns how many events of the scope the vector covers. Pruned events count; events after a fork do
-    /// not.
+    /// Returns the number of events that the vector includes, counting pruned events but none after a fork.
     pub fn events(&self) -> u64 {
         let chains = self.0.iter().filter(|(chain, _)| !chain.is_closing());
         chains.map(|(_, head)| head.last_place()).fold(0, u64::saturating_add)
     }
 
-    /// Returns how many events `self` covers and `other` does not.
+    /// Returns the number of events that `self` includes and `other` does not.
     pub fn missing_in(&self, other: &Self) -> u64 {
         let lacking = |(chain, head): (ChainId, Head)| {
             if chain.is_closing() {
@@ -185,7 +183,7 @@ impl Vector {
         self.iter().map(lacking).fold(0, u64::saturating_add)
     }
 
-    /// Returns the last `author_seq` of a chain, 0 if there is none, and [`u64::MAX`] for a retired boot.
+    /// Returns a chain's last `author_seq`: 0 if it is not listed, and [`u64::MAX`] if its writer epoch is fenced.
     pub fn seq(&self, chain: &ChainId) -> u64 {
         match self.head(chain) {
             Some(head) => head.seq,
@@ -209,7 +207,7 @@ impl Vector {
         Digest(*hasher.finalize().as_bytes())
     }
 
-    /// Appends the encoding of the first [`CHAINS_MAX`] chains. All boots of an author share its key.
+    /// Appends the encoding of the first [`CHAINS_MAX`] chains, writing each author's key only once.
     pub fn encode(&self, writer: &mut Writer) {
         let mut by_author: BTreeMap<Author, Vec<(Boot, Head)>> = BTreeMap::new();
         for (chain, head) in self.0.iter().take(CHAINS_MAX) {
@@ -227,10 +225,9 @@ impl Vector {
         }
     }
 
-    /// Decodes the output of [`Vector::encode`].
+    /// Decodes the output of [`VersionVector::encode`].
     ///
-    /// Refuses more than [`CHAINS_MAX`] chains, unordered chains, retired boots, chains without an event, and
-    /// impossible places of forks.
+    /// Rejects more than [`CHAINS_MAX`] chains, unsorted chains, fenced writer epochs, and impossible sequence numbers.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut vector: Vec<(ChainId, Head)> = vec![];
         for _ in 0..reader.count(CHAINS_MAX, "vector authors")? {
@@ -251,18 +248,18 @@ impl Vector {
         let listed = vector.len();
         drop_closed(&mut vector, |head| head.seq);
         if vector.len() < listed {
-            return Err(reader.fault("vector boot that is retired"));
+            return Err(reader.fault("version vector entry of a fenced writer epoch"));
         }
         vector.shrink_to_fit();
         Ok(Self(vector))
     }
 }
 
-/// Removes the chains of retired boots from rows that are sorted by chain.
+/// Removes the chains of fenced writer epochs from rows that are sorted by chain.
 pub(crate) fn drop_closed<T>(rows: &mut Vec<(ChainId, T)>, seq: impl Fn(&T) -> u64) {
     let mut closed: Option<(Author, u64)> = None;
     rows.retain(|(chain, value)| {
-        // The retirement sorts before all boots of its author.
+        // An author's fence sorts before all of that author's writer epochs.
         if chain.is_closing() {
             closed = Some((chain.author, seq(value)));
         }

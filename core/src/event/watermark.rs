@@ -1,8 +1,8 @@
 //! Watermarks: a sequence number for each of several event chains, across scopes.
 //!
-//! A [`Vector`](super::version_vector::Vector) describes the events of one scope. A watermark describes a cut through
-//! all scopes that decide a site's configuration, which is what a node needs in order to tell a complete state from
-//! a prefix of a transfer. See [`Replica::confirm`](crate::replica::Replica::confirm).
+//! A [`VersionVector`](super::version_vector::VersionVector) describes the events of one scope. A watermark describes a
+//! cut through all scopes that determine a site's configuration, which lets a node distinguish a complete state from a
+//! partial transfer. See [`Replica::confirm`](crate::replica::Replica::confirm).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Author, Boot};
 use crate::name::{Scope, ScopeKind};
 
-/// Longest scope name in an encoded watermark, in bytes.
+/// Maximum length in bytes of a scope name in an encoded watermark.
 const SCOPE_BYTES_MAX: usize = 160;
 
 /// A sequence number for each of several chains, grouped by scope.
@@ -27,8 +27,8 @@ impl Watermark {
         )
     }
 
-    /// Returns whether a chain can carry the writes of a hub. Sites write their reports and local overrides in boots
-    /// of another form, and those take effect on arrival.
+    /// Returns whether a chain can carry a hub's writes. Sites write their reports and local overrides in fenceable
+    /// writer epochs, and those take effect on arrival.
     pub fn tracks_chain(chain: &ChainId) -> bool {
         !chain.is_closing() && chain.boot.started_ms().is_none()
     }
@@ -38,7 +38,7 @@ impl Watermark {
         self.0.get(scope)?.get(chain).copied()
     }
 
-    /// Lists a chain with at least this sequence number.
+    /// Raises a chain's sequence number to at least `seq`, adding the chain if necessary.
     pub fn raise(&mut self, scope: &Scope, chain: ChainId, seq: u64) {
         let listed = self.0.entry(scope.clone()).or_default().entry(chain).or_default();
         *listed = seq.max(*listed);
@@ -83,7 +83,7 @@ impl Watermark {
         self.0.is_empty()
     }
 
-    /// Appends the encoding. It groups by chain, because one run of a hub writes to thousands of scopes.
+    /// Appends the encoding, grouped by chain because one writer epoch of a hub writes to thousands of scopes.
     ///
     /// ```text
     /// watermark = count varint | chain ...

@@ -1,4 +1,4 @@
-//! The sequence of states through which a document's writes lead, in one causal order.
+//! Replays a document's history in one causal order, yielding the state after each write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::ids::EventId;
 use crate::name::Kind;
 use crate::replica::HistoryEntry;
 
-/// Events that rebuilds may execute in any replay. This covers about 400 writes that are all concurrent.
+/// Initial budget of events that rebuilds may replay during one export: about 400 mutually concurrent writes.
 const REBUILD_BUDGET_EVENTS: usize = 80_000;
 /// Events that each write adds to the budget, so that the cost stays linear in the length of the history.
 const REBUILD_BUDGET_EVENTS_PER_WRITE: usize = 32;
@@ -17,12 +17,12 @@ const REBUILD_BUDGET_EVENTS_PER_WRITE: usize = 32;
 /// Calls `visit` with the header of each effective write and the state after it, in a causal order.
 ///
 /// `history` holds the events of one document, as [`Replica::history`](crate::replica::Replica::history) returns them.
-/// The order depends only on the set of events. A write of several events is visited once. If compaction has pruned
-/// events, the replay starts at the checkpoint that covers them, and after a trim at the entry's snapshot.
+/// The order depends only on the set of events. A write that was split into several events is visited once. If
+/// compaction has pruned events, the replay starts at their checkpoint, and after a trim at the entry's snapshot.
 ///
-/// A concurrent write costs a rebuild from all events before it. Rebuilds have a budget, and while that is exhausted,
-/// consecutive writes are visited together: with the header of the last one, whose reason then counts the others. Every
-/// visited state is exact, and the last one has the values that the replica shows.
+/// A concurrent write costs a rebuild from all events before it. While the rebuild budget is exhausted, consecutive
+/// writes are visited together, under the last one's header with a count of the others added to its reason. Every
+/// visited state is exact, and the last one equals the replica's.
 pub fn replay(
     history: &[HistoryEntry],
     visit: &mut dyn FnMut(&Header, &DocumentState) -> Result<(), ExportError>,
@@ -54,7 +54,7 @@ pub(super) fn replay_within(
         if state.is_none() && (executed.len() <= budget_events || index + 1 == writes.len()) {
             budget_events = budget_events.saturating_sub(executed.len());
             let rebuilt = state.insert(rebuild(executed.iter().copied())?);
-            // A checkpoint that disagrees with the events it covers changes values too.
+            // A checkpoint that differs from the events that it compacts also changes values.
             if unvisited.is_empty() && before.is_none_or(|before| !before.registers().eq(rebuilt.registers()))
             {
                 unvisited.push(write[0].event.header());
@@ -73,9 +73,10 @@ pub(super) fn replay_within(
     Ok(())
 }
 
-/// Groups the events by write, and sorts the writes by stamp, because a cause has a smaller stamp than its effect.
+/// Groups the events by write, and sorts the writes by stamp, which is a causal order.
 ///
-/// In a pruned history, covered events are left out and checkpoints come first, since other events build on their values.
+/// In a pruned history, compacted events are omitted and checkpoints come first, since other events build on their
+/// values.
 fn ordered_writes(history: &[HistoryEntry], is_pruned: bool) -> Result<Vec<Vec<&HistoryEntry>>, ExportError> {
     let (snapshot, mut events) = split_at_snapshot(history);
     if is_pruned && snapshot.is_empty() {
@@ -97,7 +98,7 @@ fn ordered_writes(history: &[HistoryEntry], is_pruned: bool) -> Result<Vec<Vec<&
     Ok(writes)
 }
 
-/// Returns the newest snapshot of a trim followed by the events that it has seen, and all other events.
+/// Splits a history into the newest snapshot with its causal ancestors, and all other events.
 fn split_at_snapshot(history: &[HistoryEntry]) -> (Vec<&HistoryEntry>, Vec<&HistoryEntry>) {
     let newest = history.iter().rfind(|entry| entry.effect.is_effective() && entry.event.is_snapshot());
     let mut wanted = BTreeSet::from_iter(newest.map(|entry| entry.event.id()));

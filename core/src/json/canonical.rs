@@ -10,13 +10,13 @@ use thiserror::Error;
 /// The largest integer magnitude that every JSON reader represents exactly, 2^53.
 pub const INTEGER_MAX: u64 = 1 << 53;
 
-/// Deepest nesting that has a canonical form, in levels. The schema allows far less.
+/// Maximum nesting depth that can be encoded canonically. The schema allows far less.
 pub const NESTING_MAX: usize = 256;
 
-/// The reason why a value has no canonical form.
+/// Why a JSON value cannot be encoded canonically.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CanonicalError {
-    /// The value has an integer that an IEEE 754 double cannot tell from its neighbours.
+    /// The value contains an integer that an IEEE 754 double cannot represent unambiguously.
     #[error("integer {0} is outside +-2^53; write it as a string")]
     IntegerOutOfRange(String),
     /// The value is nested deeper than [`NESTING_MAX`].

@@ -1,4 +1,4 @@
-//! JSON pointers (RFC 6901). Within a key, `~0` stands for `~` and `~1` for `/`.
+//! JSON pointers (RFC 6901). Within a key, `~0` escapes `~` and `~1` escapes `/`.
 
 use std::borrow::Cow;
 

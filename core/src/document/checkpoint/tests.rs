@@ -49,7 +49,7 @@ fn offline_writes_merge_by_their_own_lamport_time() {
     assert_eq!(state.heads(), crate::document::tests::sorted(&[checkpointed, dark]));
     assert_eq!(state.values("/spec/a")[0].stamp.id, dark);
     assert_eq!(state.values("/spec/a").len(), 3);
-    // The state is equal with and without the covered events.
+    // The state is the same with and without the compacted events.
     let kept = story.members().filter(|(event, _)| [checkpointed, dark].contains(&event.id()));
     assert_eq!(DocumentState::rebuild(kept).unwrap(), state);
 }
@@ -94,8 +94,8 @@ fn a_checkpoint_cannot_cover_itself_and_takes_the_place_of_whatever_else_it_cove
     let base = story.write("site", &[], vec![put("/spec/a", "1")]);
     story.write("site", &[base], vec![put("/spec/a", "3")]);
     checkpoint(&mut story, "site");
-    // The checkpoint has not seen the later event but covers it. Replicas prune that event, so it must not
-    // count.
+    // The checkpoint does not depend on the later event but lists it as compacted. Replicas prune that event, so it
+    // must have no effect.
     let stranger = carry_after(&mut story, "stranger", &[base], &claim);
     let state = story.rebuild();
     assert!(Checkpoint::in_event(story.event(&stranger)).is_some());

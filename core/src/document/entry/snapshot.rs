@@ -1,10 +1,11 @@
 //! Snapshots: events that carry the state of an entry, so that a trim can drop the events before them.
 //!
-//! A snapshot depends on all heads of its entry. Its values keep their stamps, origins and transaction marks. A
-//! large state takes several consecutive events of one group. Only the fleet's authority writes snapshots.
+//! A snapshot depends on all heads of its entry. Its values keep their stamps, origins and transaction marks. A large
+//! state is split across consecutive events of one group. Only the fleet authority writes snapshots.
 //!
-//! An authority that was restored from a backup can write a snapshot that is concurrent with an earlier one. So each
-//! has a *causal context*, the last event of each chain that it includes, and two merge as dotted version vectors do.
+//! An authority that was restored from a backup can write a snapshot that is concurrent with an earlier one. Each
+//! snapshot therefore has a *causal context* (the last included event of each chain), and two snapshots merge like
+//! dotted version vectors.
 //!
 //! ```text
 //! extension = epoch varint | number of parts that follow, varint | a part of the packed state
@@ -20,14 +21,14 @@ use crate::event::codec::{Reader, Writer};
 use crate::event::{EXTENSION_CREATION, EXTENSION_SNAPSHOT, Event};
 use crate::name::Kind;
 
-/// Most bytes of the packed state in one event.
+/// Maximum number of bytes of packed state in one snapshot event.
 const PART_BYTES: usize = 60 << 10;
-/// Most bytes of the packed state in one group.
+/// Maximum size in bytes of a snapshot's packed state, which must fit in one group.
 pub(crate) const SNAPSHOT_BYTES_MAX: usize = 8 * PART_BYTES;
-/// Most chains of a snapshot's causal context that the next one inherits. Each takes some 50 bytes.
+/// Maximum number of chains that a snapshot inherits from the previous causal context. Each takes about 50 bytes.
 const INHERITED_CHAINS_MAX: usize = 1_024;
 
-/// The extension of one event of a snapshot.
+/// The decoded header extension of one snapshot event: one chunk of the packed state.
 struct Part<'e> {
     epoch: u64,
     following: u64,
@@ -58,16 +59,16 @@ impl Event {
         Part::of(self).map(|part| part.epoch)
     }
 
-    /// Returns whether the event is known to start an incarnation, without its dependencies.
+    /// Returns whether the event alone, without looking at its dependencies, shows that it starts an incarnation.
     pub(crate) fn is_creation(&self) -> bool {
         self.header().dependencies.is_empty() || self.header().extensions.contains_key(&EXTENSION_CREATION)
     }
 }
 
 impl DocumentState {
-    /// Returns the extensions of the events of a snapshot, or the size of a state that is too large for one.
+    /// Encodes the state as one header extension per snapshot event. Fails with the packed size if that is too large.
     pub(crate) fn to_snapshot(&self, epoch: u64) -> Result<Vec<Vec<u8>>, usize> {
-        // The events that remain say what the heads are.
+        // The heads are omitted, because they are recomputed from the events that survive the trim.
         let mut packed = Writer::default();
         Self { heads: vec![], kept: Kept::default(), lamport: 0, ..self.clone() }.pack(&mut packed);
         if packed.bytes.len() > SNAPSHOT_BYTES_MAX {
@@ -85,9 +86,10 @@ impl DocumentState {
         Ok(parts.zip(following).map(extension).collect())
     }
 
-    /// Returns the part of a snapshot's causal context that later states keep.
+    /// Returns the part of a snapshot's causal context that later states retain.
     ///
-    /// Beyond the limit, that is what the values need. A concurrent snapshot can then bring overwritten values back.
+    /// Above `INHERITED_CHAINS_MAX`, only the chains of the retained origins are kept. A concurrent snapshot can then
+    /// resurrect overwritten values.
     pub(super) fn inherited_context(&self) -> Chains {
         if self.seen().len() <= INHERITED_CHAINS_MAX {
             return self.seen.clone();
@@ -100,7 +102,7 @@ impl DocumentState {
         self.has_executed(&origin.chain, origin.author_seq)
     }
 
-    /// Merges the states of two concurrent snapshots. The result has more origins than it needs, and unsorted values.
+    /// Merges the states of two concurrent snapshots. The result may have unreferenced origins and unsorted values.
     pub(super) fn merged_with(&self, other: &Self) -> Self {
         let seen = self.seen().iter().chain(other.seen()).copied().collect();
         if self.incarnation != other.incarnation {
@@ -143,14 +145,14 @@ fn merged_writes<W: Clone + PartialEq>(
     merged
 }
 
-/// Returns the complete snapshots with effect that no other includes: the step of the last event, and the state.
+/// Returns the complete, effective snapshots that no other includes, each as its last event's step and its state.
 pub(super) fn latest(history: &History<'_>) -> Vec<(usize, DocumentState)> {
     let mut latest: Vec<(usize, DocumentState)> = vec![];
     for (step, header) in history.steps.iter().map(|step| step.event.header()).enumerate().rev() {
         if !latest.iter().any(|(_, state)| state.has_executed(&header.chain, header.author_seq))
             && let Some(state) = ending_at(history, step)
         {
-            // A trim may have dropped the events that put an earlier snapshot before this one.
+            // A trim may have dropped the events that order an earlier snapshot before this one.
             latest.retain(|(other, _)| !state.includes(&Origin::of(history.steps[*other].event)));
             latest.push((step, state));
         }
@@ -158,7 +160,7 @@ pub(super) fn latest(history: &History<'_>) -> Vec<(usize, DocumentState)> {
     latest
 }
 
-/// Returns the state in the snapshot whose last event is at a step, if it is complete and has effect.
+/// Reassembles the snapshot whose last event is at `step`. Returns `None` if it is incomplete or has no effect.
 fn ending_at(history: &History<'_>, mut step: usize) -> Option<DocumentState> {
     let part = |step: usize| {
         Part::of(history.steps[step].event).filter(|_| history.steps[step].role == Role::Snapshot)

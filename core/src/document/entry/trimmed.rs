@@ -1,12 +1,12 @@
-//! Rebuilds an entry from the events that a trim has left: its latest snapshots, and what these have not seen.
+//! Rebuilds an entry after a trim, from its latest snapshots and the events that they do not include.
 //!
-//! A writer that was offline during the trim builds on events that are gone. Two rules replace what these events
-//! would have said:
+//! A writer that was offline during the trim depends on events that are gone. Two rules replace the lost causal
+//! information:
 //!
-//! - An event has seen those of the snapshot's values from dropped events that its [`EXTENSION_OVERWRITES`] names.
-//!   Without that extension, one with a missing dependency has seen all that have a smaller Lamport time.
-//! - An event has effect only if it descends from the creation of its incarnation, or from a snapshot of it. So an edit
-//!   of an entry that was deleted and dropped resurrects nothing.
+//! - Among snapshot values from dropped events, an event supersedes those that its [`EXTENSION_OVERWRITES`] lists.
+//!   Without that extension, an event with a missing dependency supersedes all with a smaller Lamport time.
+//! - An event takes effect only if it descends from the creation of its incarnation, or from a snapshot of it, so that
+//!   an edit cannot resurrect an entry that was deleted and dropped.
 //!
 //! Without snapshots and missing dependencies the result equals [`DocumentState::rebuild`].
 
@@ -22,7 +22,7 @@ use crate::document::{Chains, DocumentState, Effect, Past, RebuildError, Referre
 use crate::event::{EXTENSION_OVERWRITES, Event, Operation};
 use crate::ids::EventId;
 
-/// The remaining events of an entry, executed. Further events extend it at the cost of their own size.
+/// The replayed state of an entry in a trimmed scope. Further events can be added incrementally.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     indices: BTreeMap<EventId, usize>,
@@ -30,30 +30,30 @@ pub(crate) struct Replay {
     clocks: Clocks,
     /// The dependencies that are not among the steps.
     missing: BTreeSet<EventId>,
-    /// The steps of the latest snapshots, with their causal contexts. Only a restored authority leaves several.
+    /// Step index and causal context of each latest snapshot. There are several only after an authority was restored.
     snapshots: Vec<(usize, Chains)>,
-    /// The incarnation of their merged state, and whether that is live.
+    /// The incarnation of the merged snapshots, and whether the entry is live in them.
     base: Option<(u32, bool)>,
-    /// The heads, clocks and chains of all steps.
+    /// A state that holds only the causal metadata of all steps: heads, Lamport clock and chain positions.
     counts: DocumentState,
     content: Content,
     is_irregular: bool,
 }
 
-/// What later events need to know of an event.
+/// The metadata of a replayed event that is needed to apply its descendants.
 #[derive(Debug)]
 struct Step {
-    /// The incarnation in its header.
+    /// The incarnation that the event's header declares.
     named: u32,
-    /// The incarnation that it belongs to, or 0 if that was dropped.
+    /// The incarnation that the event actually belongs to, or 0 if a trim dropped that incarnation.
     incarnation: u32,
-    /// The greatest Lamport time of the dropped events that it has seen without a snapshot.
+    /// The greatest Lamport time of the dropped events that this event follows other than through a snapshot.
     seen_dropped: u64,
-    /// The [`EXTENSION_OVERWRITES`] of its write, which the first event of that carries.
+    /// The [`EXTENSION_OVERWRITES`] of the event's write. In a split write, the first event carries it.
     overwrites: Option<Arc<[u8]>>,
 }
 
-/// The highest incarnation so far.
+/// The registers and counters of the highest incarnation replayed so far.
 #[derive(Debug, Default)]
 struct Content {
     incarnation: u32,
@@ -64,7 +64,7 @@ struct Content {
     writes: BTreeMap<Arc<str>, Vec<Write>>,
 }
 
-/// An event that the state may refer to.
+/// The stamp and provenance of an event that the replayed state may refer to.
 #[derive(Debug, Clone)]
 struct Source {
     stamp: Stamp,
@@ -75,13 +75,13 @@ struct Source {
 #[derive(Debug)]
 struct Write {
     source: Source,
-    /// `None` if the event was dropped.
+    /// Step index of the writing event, or `None` if a trim dropped it.
     step: Option<usize>,
     value: Option<Arc<str>>,
 }
 
 impl Replay {
-    /// Executes the events of an entry of a trimmed scope, in any order.
+    /// Replays the events of an entry in a trimmed scope, given in any order.
     pub(crate) fn of<'a>(
         events: impl IntoIterator<Item = (&'a Event, Effect)>,
     ) -> Result<Self, RebuildError> {
@@ -107,7 +107,7 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Adds an event of a scope without forks. Returns false, and changes nothing, if it needs a new replay.
+    /// Applies one more event of a scope without forks. Returns false, changing nothing, if a full replay is needed.
     pub(crate) fn push(&mut self, event: &Event, effect: Effect) -> bool {
         let header = event.header();
         let is_earlier =
@@ -129,12 +129,12 @@ impl Replay {
         self.steps.len()
     }
 
-    /// Returns whether an event belongs to another incarnation than it names.
+    /// Returns whether any event was assigned to a different incarnation than its header declares.
     pub(crate) fn is_irregular(&self) -> bool {
         self.is_irregular
     }
 
-    /// Returns the state that the events make.
+    /// Builds the document state that results from the replayed events.
     pub(crate) fn state(&self) -> DocumentState {
         let Content { incarnation, first, last, spec_writes, writes } = &self.content;
         let mut state = DocumentState {
@@ -167,7 +167,8 @@ impl Replay {
         state
     }
 
-    /// Adds an event to the causal graph, after its dependencies. A snapshot brings the incarnation of its state.
+    /// Adds an event to the causal graph, after its dependencies. `of_snapshot` is the incarnation of a snapshot's
+    /// state.
     fn link(&mut self, event: &Event, role: &Role, of_snapshot: Option<u32>) {
         let header = event.header();
         let dependencies: Vec<usize> =
@@ -194,10 +195,10 @@ impl Replay {
         self.counts.count(event, role);
     }
 
-    /// Returns the incarnation of an event, from those of its remaining dependencies.
+    /// Derives the incarnation that an event belongs to from those of its surviving dependencies.
     ///
-    /// A replica that has dropped an entry creates it with the number 1 again, and one that still knows the deletion
-    /// uses a higher number. Counting only the creations that remain makes these two concurrent.
+    /// A replica that has dropped an entry recreates it as incarnation 1, while one that still stores the deletion uses
+    /// a higher number. Counting only the surviving creations makes those two concurrent.
     fn incarnation_of(&self, event: &Event, earlier: &[&Step], is_cut_off: bool) -> u32 {
         let named = event.header().incarnation;
         if !is_cut_off && earlier.iter().all(|step| step.incarnation == step.named) {
@@ -205,8 +206,8 @@ impl Replay {
         }
         let creates = event.is_creation() || (!is_cut_off && earlier.iter().all(|step| named > step.named));
         let of_dropped = match self.base.filter(|_| is_cut_off) {
-            // The deletion before a creation precedes the snapshot's incarnation, unless that is deleted too. So does an
-            // incarnation from before the numbers began again.
+            // If the snapshot is live, this event follows an earlier incarnation: either the deletion that preceded its
+            // creation, or an incarnation from before the numbering restarted.
             Some((incarnation, is_live)) if creates || named > incarnation => {
                 incarnation - u32::from(is_live)
             }
@@ -217,7 +218,7 @@ impl Replay {
         named.min(inherited.saturating_add(u32::from(creates)))
     }
 
-    /// Replaces the writes that a linked event has seen by its own.
+    /// Applies the operations of an event already in the graph, superseding the writes that it has seen.
     fn execute(&mut self, index: usize, event: &Event, role: &Role) {
         let (step, content) = (&self.steps[index], &mut self.content);
         if *role != Role::Operations || step.incarnation < content.incarnation.max(1) {
@@ -250,7 +251,7 @@ impl Replay {
 }
 
 impl Content {
-    /// Returns the content of a snapshot's state. `indices` has the steps of the events that remain.
+    /// Loads the registers of a snapshot's state. `indices` maps the surviving events to their steps.
     fn of(base: &DocumentState, indices: &BTreeMap<EventId, usize>) -> Self {
         let origins: BTreeMap<&EventId, Arc<Referred>> =
             base.origins.iter().map(|(id, referred)| (id, referred.clone().into())).collect();

@@ -1,7 +1,7 @@
-//! The recent part of an entry's causal graph, and the search for it.
+//! A window over the recent part of an entry's causal graph, and the merge-base search that builds it.
 //!
-//! A window holds all events above a *base*. An event that descends from the whole base has seen every event
-//! outside the window, so the window's vector clocks decide what it is concurrent with.
+//! A window holds all events above a *base*. An event that descends from the whole base follows every event outside the
+//! window, so the window's vector clocks decide what it is concurrent with.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use crate::document::{DocumentState, Effect, Referred, Stamp};
 use crate::event::{Event, Operation};
 use crate::ids::EventId;
 
-/// Steps that a window may gain beyond twice its first size. A new search then costs no more than these steps did.
+/// Number of steps by which a window may exceed twice its initial size. This amortises the cost of a new search.
 const GROWTH_STEPS: usize = 256;
 
-/// The paint of an ancestor of the new event.
+/// Search flag: the event is an ancestor of the new event.
 const OF_EVENT: u8 = 1;
-/// The paint of the previous window's base and its ancestors.
+/// Search flag: the event is in the previous window's base, or is an ancestor of it.
 const OF_BASE: u8 = 2;
 const COMMON: u8 = OF_EVENT | OF_BASE;
-/// The paint of an ancestor of a common ancestor.
+/// Search flag: the event is an ancestor of a common ancestor, and so not part of the base.
 const BELOW_COMMON: u8 = 4;
 
-/// Vector clocks of the events above a base, and their removals that no later write has superseded.
+/// Vector clocks of an entry's events above a merge base, and their removals that no later write has superseded.
 #[derive(Debug)]
 pub(crate) struct Window {
-    /// The first steps.
+    /// The merge base, whose events are the window's first steps.
     base: Vec<EventId>,
     steps: BTreeMap<EventId, usize>,
     clocks: Clocks,
@@ -38,9 +38,9 @@ pub(crate) struct Window {
 /// A search for the events that are concurrent with a new one, by painting ancestors as `git merge-base` does.
 #[derive(Debug)]
 pub(crate) struct MergeBase {
-    /// The paint of the events that are yet to be visited.
+    /// The events yet to be visited, with their search flags.
     open: BTreeMap<EventId, u8>,
-    /// Number of open events that are not known to be common ancestors.
+    /// Number of events in `open` that are not yet known to be common ancestors.
     undecided: usize,
     base: Vec<EventId>,
     /// The events above the base, newest first.
@@ -49,9 +49,9 @@ pub(crate) struct MergeBase {
 }
 
 impl MergeBase {
-    /// Starts a search for a window that admits `event`, and all that the `previous` window admitted.
+    /// Starts a search for a window that admits `event` and every event that the `previous` window admitted.
     ///
-    /// Without the latter, interleaved events of two branches would each need a new window.
+    /// Otherwise, interleaved events of two branches would each need a new window.
     pub(crate) fn new(state: &DocumentState, event: &Event, previous: Option<&Window>) -> Self {
         let incarnation = state.incarnation();
         let mut search =
@@ -81,7 +81,7 @@ impl MergeBase {
         }
     }
 
-    /// Iterates over the events above the base that were found.
+    /// Iterates over the events found so far above the merge base.
     pub(crate) fn above(&self) -> impl Iterator<Item = &Event> {
         self.above.iter().map(|(event, _)| &**event)
     }
@@ -127,7 +127,7 @@ impl Window {
         (0..self.base.len()).all(|base| dependencies.iter().any(|step| self.clocks.has_seen(*step, base)))
     }
 
-    /// Returns whether the window is still worth keeping for an entry in this state.
+    /// Returns whether the window can be reused: the incarnation is unchanged, and it has not outgrown its size limit.
     pub(crate) fn serves(&self, state: &DocumentState) -> bool {
         self.incarnation == state.incarnation() && self.len() <= self.steps_max
     }
@@ -157,7 +157,7 @@ impl Window {
         Some(step)
     }
 
-    /// Returns whether an admitted step has seen an earlier event of the entry.
+    /// Returns whether an admitted step causally follows the event `id`. That is true of any event outside the window.
     pub(super) fn has_seen(&self, step: usize, id: &EventId) -> bool {
         self.steps.get(id).is_none_or(|earlier| self.clocks.has_seen(step, *earlier))
     }

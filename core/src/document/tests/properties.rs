@@ -1,4 +1,4 @@
-//! Laws of documents, checked on histories of simulated replicas that write while they exchange events.
+//! Property tests of the document CRDT, on histories of simulated replicas that write while they exchange events.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,7 @@ enum Action {
     Newer { who: usize },
     /// Writes a checkpoint of everything that the writer knows.
     Checkpoint { who: usize, void: bool },
-    /// Restarts the writer with a new boot.
+    /// Restarts the writer with a new writer epoch.
     Reboot { who: usize },
     /// Sends all events that one writer knows to another.
     Sync { from: usize, to: usize },
@@ -247,7 +247,7 @@ impl World {
             header.incarnation = incarnation;
             change(header);
         });
-        // The caller decides about membership.
+        // The caller decides whether the event joins the history.
         self.story.events.remove(&id).unwrap().0
     }
 
@@ -284,12 +284,12 @@ fn operations_of(operations: &[(usize, Option<usize>)]) -> Vec<Operation> {
     by_path.into_iter().map(operation).collect()
 }
 
-/// A direct implementation of the definition, without regard to cost.
+/// A reference model that implements the CRDT's definition directly, without regard to cost.
 ///
-/// A value or a removal stands unless a descendant event writes its register. Supports only honest
-/// checkpoints.
+/// A value or removal survives unless a descendant event writes its register. Supports only checkpoints that match
+/// their history.
 struct Naive<'a> {
-    /// Events that no checkpoint covers.
+    /// Events that no checkpoint has compacted.
     events: BTreeMap<EventId, (&'a Event, Effect)>,
     ancestors: BTreeMap<EventId, BTreeSet<EventId>>,
     checkpoints: BTreeMap<EventId, Checkpoint>,

@@ -8,10 +8,10 @@ use crate::name::Kind;
 use crate::store::MemoryStore;
 use crate::testing::{self, put};
 
-/// Returns a log with every kind of record.
+/// Builds a log with every kind of record.
 ///
-/// It has several authors, chains and scopes, boots that succeed each other, and groups of several sizes. It
-/// also has pruned events, with the gaps and incomplete groups that they leave.
+/// It has several authors, chains and scopes, successive writer epochs, and groups of several sizes. It also has pruned
+/// events, with the gaps and partial groups that they leave.
 fn log() -> Vec<(Scope, Entry)> {
     let enrolled = testing::enrolled(&[("hub-eu", 1)], &[("acme", "store-1", 11)]);
     let mut hub = testing::open(MemoryStore::new(), 1, 1);

@@ -1,21 +1,21 @@
-//! Boot retirement: an author declares that some of its boots have ended for good.
+//! Epoch fences: an author declares that its earlier writer epochs have ended permanently.
 //!
-//! Each start of a node begins another boot with chains of its own. Vectors, documents and checkpoints list
-//! their contents by chain. Without retirement, these lists would grow with every start.
+//! Each start of a node begins a new writer epoch with its own chains. Version vectors, documents and checkpoints list
+//! their contents by chain, so without fencing they would grow with every restart.
 //!
-//! The author of a site's node therefore *retires* the boots that started before some time. Checkpoints in
-//! younger boots carry the effective events of the retired ones. A replica that accepts a retirement drops
-//! these chains with all their events, and accepts none of them again.
+//! A site's node therefore *fences* its epochs that started before some time, once checkpoints in later epochs carry
+//! their effective events. A replica that accepts the fence drops those chains with all their events, and never accepts
+//! them again.
 //!
-//! As a record of the log, a retirement has a place of its own, [`ChainId::closing`]. A later time gives a
-//! later place. Vectors and digests therefore treat retirements like other records. The latest one replaces
-//! all earlier ones. Replicas with equal records agree, whatever the order of arrival.
+//! In the log, a fence belongs to the pseudo-chain [`ChainId::closing`], with its time as the sequence number. Version
+//! vectors and digests can therefore treat fences like other records. The latest fence replaces all earlier ones,
+//! whatever the order of arrival.
 //!
-//! The record's id follows from author, scope and time. Several retirements with equal values are
-//! interchangeable. For the reasons and limits of this design, see `docs/STORAGE.md`.
+//! A fence's id is derived from its author, scope and time, so fences with equal values are interchangeable. See
+//! `docs/STORAGE.md` for the rationale and limits of this design.
 //!
 //! ```text
-//! closing = 4 | author [32] | 0 [16] | time varint | 0 | scope | version vector of its author: blob | signature [64]
+//! fence = 4 | author [32] | 0 [16] | time varint | 0 | scope | version vector of its author: blob | signature [64]
 //! ```
 
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -27,7 +27,7 @@ use crate::event::version_vector::{Head, Vector};
 use crate::ids::{Author, Boot, EventId, FleetId};
 use crate::name::{NAME_BYTES_MAX, Scope, ScopeKind};
 
-/// An author's declaration that its boots from before a time no longer count in a site's scope.
+/// An author's signed declaration that its writer epochs from before a time are no longer valid in a site's scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closing {
     fleet: FleetId,
@@ -39,10 +39,10 @@ pub struct Closing {
 }
 
 impl Closing {
-    /// Retires the boots of `key` that started before a time, in milliseconds since 1970.
+    /// Signs a fence for the writer epochs of `key` that started before `before_ms`, in milliseconds since 1970.
     ///
-    /// `held` is the author's version vector of the scope. It must cover checkpoints of everything that these
-    /// boots wrote.
+    /// `held` is the author's version vector of the scope. It must include checkpoints of everything that those epochs
+    /// wrote.
     pub fn sign(key: &SigningKey, fleet: FleetId, scope: Scope, before_ms: u64, held: Vector) -> Self {
         let author = Author(key.verifying_key().to_bytes());
         let mut closing = Self { fleet, author, scope, before_ms, held, signature: [0; 64] };
@@ -66,27 +66,27 @@ impl Closing {
         writer.bytes
     }
 
-    /// Returns the pseudo-chain of the retirement.
+    /// Returns the pseudo-chain under which this fence is listed.
     pub fn chain(&self) -> ChainId {
         ChainId::closing(self.author)
     }
 
-    /// Returns the scope.
+    /// Returns the site scope to which the fence applies.
     pub fn scope(&self) -> &Scope {
         &self.scope
     }
 
-    /// Returns the time before which boots are retired, in milliseconds since 1970.
+    /// Returns the cutoff in milliseconds since 1970: writer epochs that started earlier are fenced.
     pub fn before_ms(&self) -> u64 {
         self.before_ms
     }
 
-    /// Returns the author's version vector of the scope at that time.
+    /// Returns the author's version vector of the scope when it signed the fence.
     pub fn held(&self) -> &Vector {
         &self.held
     }
 
-    /// Returns the retirement's place. It depends only on author, scope and time.
+    /// Returns the fence's entry in a version vector, which depends only on its author, scope and time.
     pub fn head(&self) -> Head {
         let mut hasher = blake3::Hasher::new_derive_key("driftless closing v1");
         hasher.update(&self.author.0);
@@ -112,7 +112,7 @@ impl Closing {
         writer.blob(&held.bytes);
     }
 
-    /// Decodes the output of [`Closing::encode`] after the record type.
+    /// Decodes the output of [`EpochFence::encode`], after the record type byte.
     pub(crate) fn decode(fleet: FleetId, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let author = Author(reader.fixed("closing author")?);
         let boot = Boot(reader.fixed("closing boot")?);
@@ -128,7 +128,7 @@ impl Closing {
         }
         let mut held = Reader::new(reader.blob(GROUP_BYTES_MAX, "closing vector")?);
         let vector = Vector::decode(&mut held)?;
-        held.end("boot retirement: trailing bytes")?;
+        held.end("epoch fence: trailing bytes")?;
         let signature = reader.fixed("closing signature")?;
         Ok(Self { fleet, author, scope, before_ms, held: vector, signature })
     }

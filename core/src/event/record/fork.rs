@@ -1,17 +1,18 @@
-//! Forks: two events of one author and boot at one place of a chain.
+//! Fork proofs: two different events with the same author, writer epoch and sequence number (equivocation).
 //!
-//! A fork proves that a copy of a node is running, or that an attack took place. Every node can check the
-//! proof. It consists of two signed groups, each with its event at the forked place.
+//! A fork shows that a clone of a node is running, or that its key is compromised. Any node can verify the proof, which
+//! consists of two signed groups, each reduced to its event at the forked sequence number.
 //!
-//! As a record of the log, a fork is the last place of its chain, after every possible event. The lower the
-//! forked place, the later the record sorts. Vectors and digests therefore treat forks like other records.
+//! In the log, a fork takes the sequence number `u64::MAX - forked seq`, so it sorts after every possible event of its
+//! chain, and an earlier fork supersedes a later one. Version vectors and digests can therefore treat forks like other
+//! records.
 //!
-//! Replicas that know a fork hold equal parts of that chain: the events before the forked place. It does not
-//! matter which branch a replica received first, which two events prove the fork, or how many exist. No
-//! branch wins: see `docs/SECURITY.md`.
+//! Replicas that know a fork store the same part of that chain: the events before it. That holds whichever branch
+//! arrived first, whichever two events prove the fork, and however many branches exist. No branch wins: see
+//! `docs/SECURITY.md`.
 //!
 //! ```text
-//! fork = 3 | author [32] | boot [16] | u64::MAX - place varint | 0 | group blob | group blob
+//! fork = 3 | author [32] | epoch [16] | u64::MAX - forked seq varint | 0 | group blob | group blob
 //! ```
 
 use super::group::{Group, Item};
@@ -22,21 +23,21 @@ use crate::event::version_vector::Head;
 use crate::ids::{EventId, FleetId};
 use crate::name::Scope;
 
-/// Largest encoding of one of the two groups, in bytes. It fits one event and the ids beside it.
+/// Maximum encoded size in bytes of one group in a fork proof: one event plus the ids of the others.
 const BRANCH_BYTES_MAX: usize = 240 * 1024;
 
-/// Proof that a chain forks at a place and not before it.
+/// Proof that a chain diverges into two different events at one sequence number, and no earlier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fork {
     place: u64,
-    /// The two groups, smaller event id first. Each keeps only its event at the forked place.
+    /// The two groups, smaller event id first. Each retains only its event at the forked sequence number.
     branches: [Group; 2],
 }
 
 impl Fork {
-    /// Returns the proof that two groups of one chain fork at a place.
+    /// Builds the proof that two groups of one chain fork at the given sequence number.
     ///
-    /// Returns `None` if they do not fork, or fork at an earlier place.
+    /// Returns `None` if they do not fork there, fork earlier, or are too large for a proof.
     pub fn of(one: &Group, other: &Group, place: u64) -> Option<Self> {
         let alone = |group: &Group| match group.retain(|event| event.header().author_seq == place) {
             Record::Group(group) => Some(group),
@@ -58,7 +59,7 @@ impl Fork {
         else {
             return false;
         };
-        // The first event of a boot has no predecessor in its chain.
+        // The first event of a writer epoch has no predecessor in its chain.
         let same_before = self.place == 1 || a.header().previous == b.header().previous;
         let alone = self.branches.iter().all(|group| group.events().count() == 1);
         same_chain && same_before && alone && a.id() < b.id()
@@ -69,17 +70,17 @@ impl Fork {
         self.branches[0].chain()
     }
 
-    /// Returns the scope.
+    /// Returns the scope of the forked chain.
     pub fn scope(&self) -> &Scope {
         self.branches[0].scope()
     }
 
-    /// Returns the first place with two events.
+    /// Returns the sequence number at which the chain forks.
     pub fn place(&self) -> u64 {
         self.place
     }
 
-    /// Returns the event before the forked place, or `None` if the chain has none.
+    /// Returns the id of the last event before the fork, or `None` if the chain forks at its first event.
     pub fn previous(&self) -> Option<EventId> {
         let Some(Item::Event(event)) = item_at(&self.branches[0], self.place) else { return None };
         event.header().previous.filter(|_| self.place > 1)
@@ -95,7 +96,7 @@ impl Fork {
         self.branches.iter().try_for_each(Group::verify)
     }
 
-    /// Returns the fork's place in its chain. It does not depend on the events that prove the fork.
+    /// Returns the fork's entry in a version vector, which does not depend on which two events prove the fork.
     pub fn head(&self) -> Head {
         let mut hasher = blake3::Hasher::new_derive_key("driftless fork v1");
         hasher.update(&self.chain().author.0);

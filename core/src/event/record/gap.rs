@@ -1,4 +1,4 @@
-//! Gaps: the places that pruned events leave in a chain.
+//! Gaps: placeholders that keep a chain linked where its events have been pruned.
 
 use super::{TYPE_GAP, decode_link, encode_link};
 use crate::event::ChainId;
@@ -8,10 +8,10 @@ use crate::ids::EventId;
 use crate::name::{NAME_BYTES_MAX, Scope};
 
 impl Gap {
-    /// Joins this gap with a later one that continues it, unless the result would be too long.
+    /// Merges this gap with a later one that continues it. Returns `None` if it does not, or the result is too long.
     ///
-    /// The two may overlap, because the copies of groups that they replaced did. A replica that held the
-    /// first events of a group received the rest of it in another copy.
+    /// The two may overlap, because the group copies that they replace can: a replica that stored the first events of a
+    /// group receives the rest in another copy.
     pub fn join(&self, later: &Self) -> Option<Self> {
         let is_linked = if later.first_seq == self.last.seq + 1 {
             later.previous == Some(self.last.id)
@@ -27,21 +27,21 @@ impl Gap {
     }
 }
 
-/// Most places of one gap. Each takes a position of the log, and positions must never run out.
+/// Maximum number of events that one gap spans. Each uses up a log position, and positions must never run out.
 pub const GAP_PLACES_MAX: u64 = 1 << 32;
 
-/// Consecutive events of a chain that checkpoints cover and replicas have pruned.
+/// A placeholder for consecutive events of a chain that were compacted into checkpoints and pruned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// The chain.
+    /// The chain of the pruned events.
     pub chain: ChainId,
-    /// The scope.
+    /// The scope of the pruned events.
     pub scope: Scope,
-    /// Place of the first pruned event.
+    /// Sequence number of the first pruned event.
     pub first_seq: u64,
-    /// The event before the gap, if any.
+    /// Id of the event before the gap, if any.
     pub previous: Option<EventId>,
-    /// The last pruned event.
+    /// Sequence number and id of the last pruned event.
     pub last: Head,
 }
 

@@ -1,11 +1,10 @@
 //! Groups: consecutive events of one chain under one signature.
 //!
-//! An author signs once for all events of a chain that share a flush. The signature covers the list of their
-//! ids. The encoding of a group stores shared values once: author, boot, chain links, documents and names of
-//! people.
+//! An author signs once for all events of a chain in one commit. The signature covers the list of their ids. The
+//! encoding stores shared values once: author, writer epoch, chain links, documents, user names and reasons.
 //!
-//! Pruning drops covered events from a group but keeps their ids, so the signature stays valid. Once all
-//! events are dropped, a [`Gap`] keeps the chain linked.
+//! Pruning drops compacted events from a group but keeps their ids, so the signature stays valid. Once all its events
+//! are dropped, a [`Gap`] keeps the chain linked.
 
 mod header;
 mod verified;
@@ -27,7 +26,7 @@ use header::Front;
 pub(crate) use header::{lacks_first, may_concern};
 pub use verified::CheckedSignatures;
 
-/// Most events of one group.
+/// Maximum number of events in one group.
 pub const GROUP_EVENTS_MAX: usize = 64;
 
 /// Up to [`GROUP_EVENTS_MAX`] consecutive events of one chain within one scope, and their signature.
@@ -42,7 +41,7 @@ pub struct Group {
     signature: [u8; 64],
 }
 
-/// One place of a group.
+/// One position in a group: an event, or only its id if the event was dropped from this copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Item {
     /// An event.
@@ -70,11 +69,10 @@ impl Group {
         Self::unsigned(events).signed(key)
     }
 
-    /// Creates a group without a signature. It is worthless until the holder of the key has
-    /// [signed](Self::signed) it.
+    /// Creates a group without a signature. It is invalid until its author has [signed](Self::signed) it.
     ///
     /// # Panics
-    /// In the cases of [`Group::sign`].
+    /// In the same cases as [`EventGroup::sign`].
     pub fn unsigned(events: Vec<Arc<Event>>) -> Self {
         assert!((1..=GROUP_EVENTS_MAX).contains(&events.len()), "a group holds 1 to 64 events");
         let first = events[0].header();
@@ -89,7 +87,7 @@ impl Group {
                 earlier.header().author_seq + 1,
                 "events of a group are consecutive"
             );
-            assert!(later.chain == chain && later.document.scope() == scope, "a group is one chain's");
+            assert!(later.chain == chain && later.document.scope() == scope, "events of a group share one chain and scope");
         }
         Self {
             chain,
@@ -284,9 +282,9 @@ pub(super) fn decode_group(fleet: FleetId, reader: &mut Reader<'_>) -> Result<Gr
     if documents.iter().any(|document| document.scope() != scope) {
         return Err(reader.fault("documents of several scopes"));
     }
-    // A boot that its author can retire must hold no event that has to stay.
+    // A writer epoch that can be fenced must contain no event whose history has to be retained.
     if chain.boot.started_ms().is_some() && !documents.iter().all(Document::is_site_written) {
-        return Err(reader.fault("an operators' document in a site's boot"));
+        return Err(reader.fault("operator-written document in a site's writer epoch"));
     }
     let count = reader.count(GROUP_EVENTS_MAX, "items")?;
     let tables = Tables { fleet, chain, documents: &documents, notes: &notes, group_previous: previous };
@@ -315,7 +313,7 @@ pub(super) fn decode_group(fleet: FleetId, reader: &mut Reader<'_>) -> Result<Gr
     Ok(Group { chain, scope, first_seq, previous, succeeds, items, signature })
 }
 
-/// Values that the events of a group refer to while a reader decodes them.
+/// The decoded shared values of a group, which its events refer to by index.
 struct Tables<'a> {
     fleet: FleetId,
     chain: ChainId,
@@ -324,7 +322,7 @@ struct Tables<'a> {
     group_previous: Option<EventId>,
 }
 
-/// The place of an event in its chain. The group implies it.
+/// The header fields that link an event into its chain. They follow from its position in the group.
 struct Link {
     author_seq: u64,
     previous: Option<EventId>,

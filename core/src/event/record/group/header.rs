@@ -1,5 +1,4 @@
-//! The part of a group's encoding before its items: its place in the chain, and the values that its events
-//! share.
+//! The header of an encoded group: its chain link, and the values that its events share.
 
 use super::{GROUP_EVENTS_MAX, ITEM_MISSING};
 use crate::event::codec::{DecodeError, Reader};
@@ -8,7 +7,7 @@ use crate::event::{ChainId, NOTE_BYTES_MAX};
 use crate::ids::{Boot, EventId};
 use crate::name::{Document, Kind, NAME_BYTES_MAX, NAME_LABEL_BYTES_MAX};
 
-/// All fields before the number of items.
+/// The fields of an encoded group that precede its item count.
 pub(super) struct Front {
     pub(super) chain: ChainId,
     pub(super) first_seq: u64,
@@ -24,7 +23,7 @@ impl Front {
         let succeeds = decode_option(reader, "succeeds", |reader| {
             Ok((Boot(reader.fixed("boot before")?), reader.varint("seq of the boot before")?))
         })?;
-        // The first event of a boot names the previous boot if there is one. No other event does.
+        // Only the first event of a writer epoch refers to the previous epoch, and it must if there is one.
         if succeeds.is_some() != (first_seq == 1 && previous.is_some()) {
             return Err(reader.fault("succeeds"));
         }
@@ -43,7 +42,7 @@ impl Front {
     }
 }
 
-/// Returns whether an encoded record can have events of the wanted documents. It decodes no event for that.
+/// Returns whether an encoded record may contain events of a wanted document, judging by its header alone.
 pub(crate) fn may_concern(bytes: &[u8], is_wanted: impl Fn(&Document) -> bool) -> bool {
     let mut reader = Reader::new(bytes);
     match reader.byte("record type") {

@@ -1,4 +1,4 @@
-//! A cache of checked signatures.
+//! A cache of verified group signatures.
 
 use std::collections::HashSet;
 use std::mem;
@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::Group;
 use crate::event::record::BadSignature;
 
-/// Number of signatures that the cache keeps. It always keeps the most recent ones.
+/// Number of signatures per cache generation. The cache keeps two generations.
 const REMEMBERED: usize = 1 << 16;
 
-/// Valid signatures of groups, shared by replicas that trust one another.
+/// A cache of verified group signatures, shared by replicas in one process that trust one another.
 ///
-/// In a simulation, many hubs would otherwise check each group again. Takes some 8 MB at most.
+/// In a simulation, every hub would otherwise verify each group again. Takes about 8 MB at most.
 #[derive(Debug, Clone, Default)]
 pub struct CheckedSignatures(Arc<Mutex<Generations>>);
 
