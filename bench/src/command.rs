@@ -1,4 +1,4 @@
-//! The commands of the benchmark.
+//! Command line of `driftless-bench`, and dispatch to the measurements.
 
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ use crate::report::{Section, document, print_environment};
 use crate::rig::child;
 use crate::virtual_fleet::VirtualFleet;
 
-/// Measures Driftless; docs/BENCHMARKS.md explains the figures.
+/// Benchmarks for Driftless; docs/BENCHMARKS.md explains the results
 #[derive(Debug, Parser)]
 #[command(name = "driftless-bench", version)]
 pub(crate) struct Command {
@@ -28,68 +28,68 @@ pub(crate) struct Command {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum What {
-    /// The same work for Driftless, NATS with leaf nodes and etcd: time, CPU, bytes, memory, lost writes.
+    /// Run one workload on Driftless, NATS with leaf nodes and etcd: latency, CPU, traffic, memory, lost writes
     Peers,
-    /// One PATCH and one GET at a hub with 2,000 sites, and the time of each step of the write.
+    /// Latency of one PATCH and one GET at a hub with 2,000 sites, broken down by write step
     Write,
-    /// Durable commits per second, beside raw fdatasync appends and raw sled.
+    /// Durable commits per second, compared with raw fdatasync appends and raw sled
     Commits,
-    /// Events merged per second, bytes per event, share of signatures.
+    /// Merge throughput, bytes per event, and the share of signatures
     Merge,
-    /// One reconciliation by vectors, rateless IBLT, negentropy and automerge's sync protocol.
+    /// Cost of one set reconciliation with version vectors, rateless IBLT, negentropy and automerge sync
     Compare,
-    /// The embedded store beside redb and automerge: reads, durable writes, merging, memory, disk.
+    /// The embedded store compared with redb and automerge: reads, durable writes, merges, memory, disk
     Embedded,
-    /// Time from a change on a hub until edges show it, over QUIC.
+    /// Latency from a change at a hub until it is visible at edges, over QUIC
     Visible,
-    /// Bytes on the wire per update, alone and in a burst, and for a reconnect without changes.
+    /// Bytes on the wire per update, singly and in a burst, and for a reconnect without changes
     Wire,
-    /// An empty edge that joins over a link of 50 kbit/s: the order of arrival, the time and the bytes.
+    /// Initial sync of an empty edge over a 50 kbit/s link: order of arrival, time and bytes
     Join,
-    /// The greeting between nodes that are in sync, frame by frame.
+    /// Size of each handshake frame between nodes that are already in sync
     Hello,
-    /// Many edges on real QUIC in one process against a hub: storms, latencies, memory, bad peers.
+    /// Scale test with many in-process edges on real QUIC: reconnect storms, latency, memory, misbehaving peers
     Swarm,
-    /// 10,000 edges on real QUIC against a hub: its memory, one change, and a kill of the hub.
+    /// Scale test with 10,000 edges on real QUIC: hub memory, one change, and recovery from killing the hub
     Crowd,
-    /// Watchers and readers at a hub with thousands of sites, half of them connected.
+    /// Watch and read load on a hub with thousands of sites, half of them connected
     Watchers,
-    /// Good and bad changes in waves, over whole edges and in virtual time, while coordinators are killed.
+    /// Rollouts of good and bad changes, on full edges and in virtual time, while coordinators are killed
     Rollouts,
-    /// The page for operators in Chromium, at a hub with 10,000 sites.
+    /// The web UI in Chromium, at a hub with 10,000 sites
     Page,
-    /// The content of a release: over a failing thin link, beside changes of policy, and to 200 edges.
+    /// Transfer of a release's content: over a slow, failing link, alongside policy changes, and to 200 edges
     Content,
-    /// 200 clients pull one image from a hub and from docker-registry, in turns.
+    /// Pulls of one image by 200 clients, alternating between a hub and docker-registry
     Pulls,
-    /// Imports of 100,000 stores, an index of 40 MB and 20,000 nodes, and a list of all sites.
+    /// Imports of 100,000 sites, a 40 MB Helm index and 20,000 nodes, and a list of all sites
     Imports,
-    /// Configurations of many sites: resolving, explaining, and the impact of a changed profile.
+    /// Resolving and explaining the configurations of many sites, and the impact of a profile change
     Resolve,
-    /// Real histories of many writers: convergence of replicas, and automatic merges beside those by people.
+    /// Replay of real multi-writer histories: convergence, and automatic merges compared with manual ones
     Replay,
-    /// Bytes that an edge writes to its disk in a day, per byte of event, and its number of syncs.
+    /// Disk writes of an edge per day: bytes, write amplification and number of fsyncs
     Flash,
-    /// Reopening a large store.
+    /// Time to reopen a large store
     Reopen,
-    /// Resident memory of edges, and of a hub per connected edge.
+    /// Resident memory of edges, and of a hub per connected edge
     Memory,
-    /// Every measurement in docs/BENCHMARKS.md, soak and fleet included: takes two hours.
+    /// Run every measurement in docs/BENCHMARKS.md, including soak and fleet; takes two hours
     All,
-    /// A site whose machines change all month, and its hub, in virtual time on real stores: finds growth.
+    /// Soak test for unbounded growth: a busy site and its hub for a month of virtual time, on real stores
     Soak(Soak),
-    /// A fleet in virtual time, from a scenario file: thousands of sites in one thread.
+    /// Simulate a fleet from a scenario file in virtual time, with thousands of sites in one thread
     Fleet(VirtualFleet),
-    /// Write docs/BENCHMARKS.md from the results of runs with --out docs/figures.
+    /// Generate docs/BENCHMARKS.md from the results of runs with --out docs/figures
     Report {
-        /// The directory with the results.
+        /// Directory with the results
         #[arg(default_value = "docs/figures")]
         results: PathBuf,
-        /// The directory for the document; plots go to `figures` in it.
+        /// Output directory for the document; plots go to its `figures` subdirectory
         #[arg(long, value_name = "DIR", default_value = "docs")]
         to: PathBuf,
     },
-    /// A child process that another measurement starts.
+    /// Internal: run as a child process of a measurement
     #[command(hide = true)]
     Child {
         #[command(subcommand)]
@@ -123,7 +123,7 @@ impl Command {
     }
 }
 
-/// Runs that the document shows besides [`MEASUREMENTS`].
+/// Command lines that `all` runs, and the report shows, in addition to [`MEASUREMENTS`].
 pub(crate) const BESIDES: [&str; 9] = [
     "rollouts --store redb",
     "memory --store redb",
@@ -136,13 +136,13 @@ pub(crate) const BESIDES: [&str; 9] = [
     "fleet --scenario federation",
 ];
 
-/// Runs besides [`MEASUREMENTS`] in a smoke run.
+/// Command lines that `all --quick` runs in addition to [`MEASUREMENTS`].
 pub(crate) const BESIDES_QUICK: [&str; 3] = ["flash --store redb", "soak", "fleet"];
 
-/// Runs every measurement in its own process. Memory left by one run then does not distort the next. A failed run
-/// does not lose the results of the others.
+/// Runs every measurement in its own process, so that one run's memory does not distort the next and a failed run does
+/// not lose the others' results.
 pub(crate) fn all(options: &Options) -> anyhow::Result<()> {
-    ensure!(options.store.is_none(), "all of them measure either store where it matters: leave --store out");
+    ensure!(options.store.is_none(), "`all` measures both storage engines where it matters; omit --store");
     let besides = options.size(&BESIDES_QUICK[..], &BESIDES[..]);
     let mut failed = vec![];
     for what in MEASUREMENTS.iter().map(|(name, _)| name).chain(besides) {
@@ -164,7 +164,7 @@ pub(crate) fn run(
     print_environment(&environment);
     let section = measure(options)?;
     section.print();
-    // An empty section has no data, so the earlier results stay.
+    // An empty section has no data, so keep the earlier results.
     if let Some(dir) = options.out.as_ref().filter(|_| !section.is_empty()) {
         section.write(dir, &options.command(name), &environment)?;
     }

@@ -1,7 +1,7 @@
-//! Benchmarks of Driftless. `docs/BENCHMARKS.md` has the commands, the figures and their explanation.
+//! Benchmarks for Driftless. `docs/BENCHMARKS.md` has the commands, the results and their explanation.
 //!
-//! Every figure comes from observations of a run. The code contains none. A run that measures time also measures the
-//! reference for comparison, on one disk.
+//! Every published number is measured in a run; none is hard-coded. A run that measures time also measures its
+//! baseline, on the same disk.
 
 #![allow(clippy::disallowed_methods, reason = "measuring means reading clocks")]
 
@@ -14,7 +14,7 @@ mod virtual_fleet;
 
 use clap::Parser as _;
 
-/// The allocator of the daemons, because some measurements run hubs and edges in this program.
+/// The daemons' allocator, because some measurements run hubs and edges in this process.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,6 +1,7 @@
-//! The binary `driftless` runs the daemons and the command line that talks to them.
+//! The `driftless` binary: the hub and edge daemons, and the command-line client.
 
-/// jemalloc returns memory to the system after a store was opened and filled. The system's own allocator keeps it.
+/// jemalloc, because it returns the memory used to open and fill a store to the system, which the system allocator does
+/// not.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,6 +1,6 @@
-//! Logs go to standard error, as text for people or as JSON lines for programs.
+//! Logging to standard error, as human-readable text or JSON lines.
 //!
-//! `RUST_LOG` filters them. Without it a daemon logs from `info` on, and any other command from `warn`.
+//! `RUST_LOG` sets the filter. The default level is `info` for daemons and `warn` for other commands.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
@@ -11,14 +11,14 @@ use tracing_subscriber::EnvFilter;
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// One line for people.
+    /// Human-readable text, one line per record
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line
     Json,
 }
 
-/// Starts logging for the process. A second call changes nothing.
+/// Installs the process-wide log subscriber. Later calls have no effect.
 pub fn init(format: LogFormat, is_daemon: bool) {
     let usual = if is_daemon { "info" } else { "warn" };
     let (filter, complaint) = match std::env::var(EnvFilter::DEFAULT_ENV) {
@@ -30,13 +30,13 @@ pub fn init(format: LogFormat, is_daemon: bool) {
             }
         },
     };
-    // A node keeps serving when it cannot write its log. By default the subscriber reports a failed write on standard
-    // error, and panics when that fails too.
+    // A node must keep serving when its log cannot be written. By default the subscriber reports a failed write on
+    // standard error, and panics if that fails too.
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .log_internal_errors(false);
-    // A subscriber that the program, such as a test, has already installed stays in place.
+    // Keep any subscriber that the embedding program or a test has already installed.
     let _ = match format {
         LogFormat::Text => {
             let no_color = std::env::var_os("NO_COLOR").unwrap_or_default();
@@ -50,7 +50,8 @@ pub fn init(format: LogFormat, is_daemon: bool) {
     }
 }
 
-/// Returns whether logs have colours: on a terminal that shows them, unless `NO_COLOR` (no-color.org) has a value.
+/// Returns whether to colour logs: only on a terminal other than `TERM=dumb`, and only if `NO_COLOR` (no-color.org) is
+/// empty.
 fn has_colours(is_terminal: bool, no_color: &OsStr, term: &OsStr) -> bool {
     is_terminal && no_color.is_empty() && term != "dumb"
 }

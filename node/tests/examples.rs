@@ -1,4 +1,4 @@
-//! The example that keeps values in a fleet runs as it is, beside a real hub.
+//! Runs the `site_store` example unmodified against a real hub.
 #![allow(clippy::unwrap_used, clippy::print_stdout, dead_code, missing_docs, unreachable_pub)]
 
 #[path = "../examples/site_store.rs"]

@@ -1,4 +1,4 @@
-//! Durable commits per second. The run also measures the disk and sled in the test directory, for comparison.
+//! Durable commits per second, with raw disk appends and raw sled in the same directory as baselines.
 
 pub(crate) mod write;
 
@@ -20,12 +20,13 @@ use crate::report::samples::Samples;
 use crate::rig::disk::{RECORD_BYTES, appends, race};
 use crate::rig::workload;
 
-/// Concurrent writers, in runs with many.
+/// Number of writers in the concurrent runs.
 const WRITERS: usize = 64;
-/// Profiles that the writers change in turn.
+/// Number of profiles that the writers change round-robin.
 const PROFILES: usize = 256;
 
-/// One way to commit. The function runs it with a number of writers for a time, and returns commits per second.
+/// A commit method under test: its name, its number of writers, and a function that runs it for a duration and returns
+/// commits per second.
 type Contender = (&'static str, usize, fn(&Path, usize, Duration) -> anyhow::Result<f64>);
 
 const CONTENDERS: [Contender; 11] = [
@@ -48,7 +49,7 @@ const CONTENDERS: [Contender; 11] = [
     ("raw sled, one flush + sync_data for all that wait", WRITERS, raw_sled_together),
 ];
 
-/// Measures each contender in turn, round after round.
+/// Measures all contenders, interleaving them in each round.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let duration = options.size(Duration::from_millis(300), Duration::from_secs(3));
     let mut rates = vec![vec![]; CONTENDERS.len()];
@@ -98,12 +99,12 @@ fn raw_sled(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f6
     })
 }
 
-/// Commits through a shared sync. Each writer waits for a sync that began after its own insert, by any thread.
+/// Measures raw sled with group commit: each writer waits for an fsync, by any thread, that began after its own insert.
 fn raw_sled_together(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64> {
     let sled = sled::Config::new().path(dir).open()?;
     let log = File::open(dir.join("db"))?;
     let inserted = AtomicU64::new(0);
-    // The number of inserts when the last sync began.
+    // Number of inserts covered by the last fsync.
     let synced = Mutex::new(0);
     race(writers, duration, |number| {
         sled.insert(number.to_be_bytes(), vec![0x5a; RECORD_BYTES])?;
@@ -130,7 +131,7 @@ fn replica<S: Store>(store: S) -> anyhow::Result<Replica<S>> {
     Ok(replica)
 }
 
-/// The key number of the hub.
+/// Index of the hub's test key.
 const HUB: u16 = 1;
 
 fn store(engine: StoreEngine, dir: &Path) -> anyhow::Result<DiskStore> {
@@ -164,7 +165,7 @@ fn in_memory(_: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64
     from_tasks(replica(MemoryStore::new())?, writers, duration)
 }
 
-/// Runs writers as an API does: each is a task that waits for its own commit.
+/// Measures commits per second as the API issues them: each writer is an async task that awaits its own commit.
 fn from_tasks<S: Store>(replica: Replica<S>, writers: usize, duration: Duration) -> anyhow::Result<f64>
 where
     Replica<S>: Commit + Send,

@@ -1,8 +1,8 @@
-//! One reconciliation by several protocols. Two nodes share many events, and each lacks some events of the other.
+//! Compares set reconciliation protocols on two nodes that share many events and each lack some of the other's.
 //!
-//! Driftless runs completely, with the engines and frames of real nodes. Negentropy and the rateless IBLT get the ids
-//! of its events. They only find out which ids to send and to request, so the cost includes the requested ids.
-//! Automerge's protocol runs over its own documents, with equal numbers of documents and changes.
+//! Driftless runs in full, with the engines and frames of real nodes. Negentropy and the rateless IBLT are given its
+//! event ids; they only determine which ids to send and request, so their cost includes the requested ids. Automerge's
+//! sync protocol runs over its own documents, with the same numbers of documents and changes.
 
 mod automerge;
 mod ids;
@@ -20,31 +20,32 @@ use crate::rig::progress::Progress;
 use negentropy::Differences;
 use ours::Ours;
 
-/// The size of the work: the documents, and the shared events in them.
+/// Size of the history that both nodes share before they diverge.
 #[derive(Debug, Clone, Copy)]
 struct Work {
     documents: usize,
-    /// The first event creates the document, and each other one changes a field.
+    /// Events per document: the first creates it, and each later one changes a field.
     events_per_document: usize,
 }
 
-/// Most differences for repeated rounds. Larger numbers are measured once, because each round adds events to the set.
+/// Largest difference that is measured in several rounds. Larger ones are measured once, because each round adds events
+/// to the set.
 const REPEATED_UP_TO: usize = 1_000;
 
-/// The cost of a reconciliation.
+/// Traffic, message flights and CPU time of one reconciliation.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct Cost {
-    /// Bytes both ways, without events.
+    /// Bytes in both directions, excluding event payloads.
     bytes: u64,
-    /// Bytes both ways with events, for protocols that carry them.
+    /// Bytes in both directions including event payloads, for protocols that carry them.
     bytes_with_events: Option<u64>,
-    /// One-way flights of messages until each side sends the events that the other lacks.
+    /// Number of one-way message flights before each side sends the events that the other lacks.
     turns: u32,
-    /// CPU time of the two sides, in seconds.
+    /// CPU seconds of the responder and the initiator.
     cpu: [f64; 2],
 }
 
-/// Other writers whose events each hub holds, in runs with many writers.
+/// Number of additional hubs that write through each side, in the run with many writers.
 const OTHER_WRITERS: u16 = 15;
 
 const METHODS: [&str; 7] = [
@@ -107,7 +108,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section(about, &differences, &costs))
 }
 
-/// One value that is read from the costs.
+/// A reported metric: its title, and how to extract it from a reconciliation's cost.
 struct Measure {
     title: &'static str,
     value: fn(&Cost) -> Option<f64>,
@@ -151,7 +152,7 @@ fn section(about: String, differences: &[usize], costs: &[[Vec<Cost>; METHODS.le
         [("bytes", BYTES, "bytes both ways, without events"), ("cpu", CPU, "ms of CPU, both sides")]
     {
         let series = METHODS.iter().enumerate().map(|(method, name)| {
-            // A logarithmic axis has no zero. The tables show that row.
+            // A logarithmic axis cannot show d = 0; the tables have that case.
             let places = differences.iter().enumerate().filter(|(_, d)| **d > 0);
             let points = places.filter_map(|(at, d)| Some((*d as f64, median(&measure, at, method)?)));
             Line { name: (*name).to_owned(), points: points.filter(|(_, y)| *y > 0.0).collect() }

@@ -1,4 +1,4 @@
-//! Errors of commands, and the exit codes that the shell gets for them.
+//! The error type of CLI commands, and its mapping to exit codes.
 
 use std::error::Error;
 use std::io;
@@ -11,13 +11,13 @@ use super::client::ClientError;
 use super::manifest::arguments::ValueError;
 use super::output::{OutputError, jsonpath};
 
-/// The reason why a command failed. Each variant tells what state the failure leaves, unless that is obvious.
+/// Error of a CLI command. Each variant documents the state that it leaves behind, unless that is obvious.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The arguments contradict each other. Nothing was done.
+    /// The arguments are invalid or contradictory. Nothing was done.
     #[error("{0}")]
     Usage(String),
-    /// The client could not reach the node, or the node refused.
+    /// The node is unreachable, or it rejected the request.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A manifest is invalid. Nothing was sent.
@@ -32,15 +32,15 @@ pub(super) enum Failure {
     /// A file to import is invalid.
     #[error(transparent)]
     Import(#[from] ImportError),
-    /// The answer cannot be printed in the requested format.
+    /// The response cannot be printed in the requested output format.
     #[error(transparent)]
     Output(#[from] OutputError),
-    /// The node's answer has a form that this version does not know. The node may have done the request.
+    /// The node's response has a shape that this version does not understand. The request may still have taken effect.
     #[error("the node's answer to {what} is not understood: {why}; does it run another version?")]
     Answer {
-        /// The request.
+        /// Name of the request, for the message.
         what: &'static str,
-        /// The missing part of the answer.
+        /// What is missing or wrong in the response.
         why: String,
     },
     /// A kubeconfig is missing or damaged. Nothing was sent.
@@ -49,91 +49,91 @@ pub(super) enum Failure {
     /// A data directory's identity is missing or damaged. It was not changed.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The command could not move the authority's key.
+    /// Exporting or importing the fleet authority's key failed.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// A file or stream failed.
+    /// An operation on a file or stream failed.
     #[error("cannot {action} {what}")]
     Io {
-        /// The operation, as a verb.
+        /// The operation as a verb, such as "read".
         action: &'static str,
-        /// The file or stream.
+        /// Path or name of the file or stream.
         what: String,
-        /// The system's error.
+        /// Underlying I/O error.
         source: io::Error,
     },
-    /// A daemon did not start, or stopped.
+    /// A hub or edge daemon failed to start, or stopped with an error.
     #[error("{0}")]
     Daemon(String),
     /// The demo did not start, or one of its nodes died. Its child processes are stopped.
     #[error("{0}")]
     Demo(String),
-    /// A condition did not come true in time. Nothing was changed.
+    /// An awaited condition was not met before the timeout. Nothing was changed.
     #[error("{0}")]
     TimedOut(String),
-    /// The command itself refused. The text gives the reason and a way out.
+    /// The client itself rejected the operation. The message gives the reason and a remedy.
     #[error("{0}")]
     Refused(String),
-    /// The command has already printed its errors. Only the exit code is left.
-    #[error("told already")]
+    /// The command has already printed its errors; only this exit code remains.
+    #[error("already reported")]
     Told(u8),
-    /// The reader of standard output closed it.
+    /// Standard output was closed by its reader, as in `driftless get sites | head`.
     #[error("standard output is closed")]
     ReaderGone,
 }
 
 impl Failure {
-    /// Makes the error for a file or stream that failed.
+    /// Creates the error for a failed operation on a file or stream.
     pub(super) fn io(action: &'static str, what: impl Into<String>, source: io::Error) -> Self {
         Self::Io { action, what: what.into(), source }
     }
 
-    /// Makes the error for an answer that lacks a part.
+    /// Creates the error for a response from the node that lacks an expected part.
     pub(super) fn answer(what: &'static str, why: impl Into<String>) -> Self {
         Self::Answer { what, why: why.into() }
     }
 
-    /// Returns the exit code. Invalid arguments give 1 like other errors, as in kubectl.
+    /// Returns the process exit code. As in kubectl, usage errors exit with 1 like other errors.
     pub(super) fn exit_code(&self) -> u8 {
         match self {
             Self::Told(code) => *code,
-            // Shells report this code for a process that SIGPIPE ended.
+            // 128 + SIGPIPE, as shells report it.
             Self::ReaderGone => 141,
             _ => 1,
         }
     }
 
-    /// Returns whether the node answered that the resource does not exist.
+    /// Returns whether the node responded with 404 Not Found.
     pub(super) fn is_not_found(&self) -> bool {
         matches!(self, Self::Client(ClientError::Refused(refusal)) if refusal.code == 404)
     }
 
-    /// Returns whether the node answered that the caller may not do this.
+    /// Returns whether the node responded with 403 Forbidden.
     pub(super) fn is_forbidden(&self) -> bool {
         matches!(self, Self::Client(ClientError::Refused(refusal)) if refusal.code == 403)
     }
 
-    /// Returns whether the node answered that the resource already exists.
+    /// Returns whether the node responded with `AlreadyExists`.
     pub(super) fn is_already_there(&self) -> bool {
         matches!(self, Self::Client(ClientError::Refused(refusal)) if refusal.reason == "AlreadyExists")
     }
 
-    /// Returns whether the node answered that the resource has changed since the caller read it.
+    /// Returns whether the node responded with `Conflict`: the resource has changed since the caller read it.
     pub(super) fn is_conflict(&self) -> bool {
         matches!(self, Self::Client(ClientError::Refused(refusal)) if refusal.reason == "Conflict")
     }
 
-    /// Returns the message for the user, with all causes; `None` if the command has already printed it.
+    /// Returns the message to print, including all causes, or `None` if there is nothing left to print.
     pub(super) fn report(&self) -> Option<String> {
         match self {
             Self::Told(_) | Self::ReaderGone => None,
-            // kubectl names the server in a refusal, and scripts look for that text.
+            // Use kubectl's "Error from server" format without a prefix, because scripts match it.
             Self::Client(ClientError::Refused(refusal)) => Some(refusal.to_string()),
             _ => Some(format!("error: {}", self.causes())),
         }
     }
 
-    /// Returns the text of the failure and of all its causes.
+    /// Returns the error's message followed by its chain of causes, skipping any that it already contains.
     pub(super) fn causes(&self) -> String {
         let mut text = self.to_string();
         let mut source = self.source();

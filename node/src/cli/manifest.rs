@@ -1,6 +1,6 @@
-//! Manifests on their way to a node.
+//! Reading manifests and sending them to a node.
 //!
-//! A command reads all manifests, checks that each names its resource, and then sends many at a time.
+//! A command first reads all manifests and checks that each identifies a resource, and then sends them concurrently.
 
 pub mod arguments;
 pub(super) mod live;
@@ -23,18 +23,18 @@ use super::failure::Failure;
 use super::manifest::live::Target;
 use super::output::print;
 
-/// Most manifests under way at a time. Requests that a node gets together share one flush of its disk. A node accepts
-/// some more than this from one caller.
+/// Maximum number of concurrent write requests. Requests that arrive together share one fsync at the node (group
+/// commit). The node's limit per caller is somewhat higher.
 pub(super) const UNDER_WAY_MAX: usize = 64;
 
-/// A manifest with the address of its resource.
+/// A parsed manifest, with the kind, namespace and name of its resource.
 #[derive(Debug, Clone)]
 pub(super) struct Manifest {
     pub(super) resource: Resource,
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) value: Value,
-    /// The manifest's place, as `file:line`.
+    /// Source location of the manifest, as `file:line`.
     pub(super) at: String,
 }
 
@@ -49,7 +49,7 @@ impl Manifest {
         self.resource.path(Some(&self.namespace), None)
     }
 
-    /// Returns the name that commands print: `site/store-17`.
+    /// Returns the name that commands print, such as `site/store-17`.
     pub(super) fn reported(&self) -> String {
         self.resource.reported(&self.name)
     }
@@ -66,10 +66,10 @@ impl AsRef<Self> for Manifest {
     }
 }
 
-/// Returns whether a change must travel alone.
+/// Returns whether a change must be sent with no other request in flight.
 ///
-/// The node checks such a change against many sites first. It repeats the check whenever another change comes in
-/// between.
+/// The node checks such a change against many sites first, and has to repeat that check whenever another change commits
+/// in the meantime.
 fn is_sent_alone((resource, namespace, name): &Target, limit: &Limit) -> bool {
     let kind = resource.kind.parse::<Kind>();
     let document = kind.and_then(|kind| Document::new(kind, namespace, name));
@@ -79,7 +79,7 @@ fn is_sent_alone((resource, namespace, name): &Target, limit: &Limit) -> bool {
     })
 }
 
-/// Reads all manifests before the command sends any. A mistake in the last file leaves nothing half done.
+/// Reads all manifests before any is sent, so that an error in the last file leaves nothing half applied.
 pub(super) fn read(files: &Files, session_namespace: &str) -> Result<Vec<Manifest>, Failure> {
     let mut documents = Vec::new();
     for file in &files.filenames {
@@ -91,7 +91,7 @@ pub(super) fn read(files: &Files, session_namespace: &str) -> Result<Vec<Manifes
     from_documents(documents, session_namespace)
 }
 
-/// Turns documents into manifests. It reports every mistake, and one mistake refuses all documents.
+/// Converts parsed documents into manifests. If any is invalid or duplicated, fails with a list of all problems.
 pub(super) fn from_documents(
     documents: Vec<ParsedDocument>,
     session_namespace: &str,
@@ -126,7 +126,7 @@ fn manifest(mut value: Value, session_namespace: &str, at: String) -> Result<Man
              {{$delete: true}} to remove what a lower layer sets, {{$null: true}} for a null in the configuration"
         ));
     }
-    // kubectl prints fields without meaning, such as `creationTimestamp: null` and `labels: null`.
+    // kubectl's output contains meaningless nulls, such as `creationTimestamp: null` and `labels: null`.
     drop_nulls(&mut value);
     let namespace = namespace.unwrap_or_else(|| session_namespace.to_owned());
     if resource.namespaced {
@@ -159,7 +159,8 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// Sends manifests and prints each result in their order. A refused manifest is reported, and the rest is still sent.
+/// Sends the manifests and prints the results in input order. A rejected manifest is reported, and the rest are still
+/// sent.
 pub(super) async fn each<'a, M: AsRef<Manifest>>(
     manifests: &'a [M],
     limit: &Limit,
@@ -190,10 +191,10 @@ pub(super) async fn each<'a, M: AsRef<Manifest>>(
     }
 }
 
-/// Sends changes, at most [`UNDER_WAY_MAX`] at a time, and reports the results in their order.
+/// Sends changes, at most [`IN_FLIGHT_MAX`] at a time, and reports the results in input order.
 ///
-/// A change waits for all changes of another kind before it. A node may need a new profile before it accepts an
-/// override.
+/// A change waits for all earlier changes of a different kind, because a node may need a new profile before it accepts
+/// an override.
 pub(super) async fn send_all<'a, C, T>(
     changes: &'a [C],
     target: impl Fn(&C) -> Target,
@@ -227,8 +228,8 @@ mod tests {
         json!({"apiVersion": "driftless.dev/v1", "kind": "Profile", "metadata": {"name": "a"}, "spec": spec})
     }
 
-    /// Sends manifests and records their names by round, and the most that were under way together. A round ends when
-    /// all pending sends are done.
+    /// Sends the named manifests. Returns their names grouped by round, and the peak number in flight. A round ends
+    /// when all pending sends have completed.
     async fn rounds(names: &[&str], limit: Limit) -> (Vec<String>, usize) {
         let document = |name: &&str| {
             let (kind, name) = name.split_once('/').unwrap();
@@ -270,7 +271,7 @@ mod tests {
         assert_eq!(rounds, ["p q", "store-1.a store-2.b"]);
     }
 
-    /// Each change would make the node repeat its check of the others.
+    /// Sent concurrently, each change would force the node to repeat its impact check of the others.
     #[tokio::test]
     async fn a_change_that_concerns_many_sites_is_sent_alone() {
         let names = ["Profile/p", "Profile/q", "Override/r", "Override/s"];

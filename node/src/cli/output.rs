@@ -9,7 +9,7 @@ use super::output::table::{TableError, TableStyle, align, render_table};
 
 pub use sort_by::SortBy;
 
-/// The format that `-o` selects.
+/// Output format selected with `-o`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Output {
     /// A table.
@@ -17,19 +17,19 @@ pub enum Output {
     Table,
     /// A table with every column.
     Wide,
-    /// JSON, indented by four.
+    /// JSON, indented by four spaces.
     Json,
     /// YAML.
     Yaml,
-    /// `kind.group/name`, one a line.
+    /// `kind.group/name`, one per line.
     Name,
-    /// A template.
+    /// A JSONPath template.
     JsonPath(Template),
-    /// A header and a path for each column.
+    /// Custom columns, each with a header and a JSONPath.
     CustomColumns(Vec<(String, Path)>),
 }
 
-/// The reason why nothing was printed.
+/// Error parsing or rendering an output format. Nothing was printed.
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
     /// The format is unknown. Nothing was printed.
@@ -46,10 +46,10 @@ pub enum OutputError {
         /// The column as written.
         column: String,
     },
-    /// The expression is invalid. Nothing was printed.
+    /// The JSONPath expression is invalid. Nothing was printed.
     #[error(transparent)]
     Parse(#[from] ParseError),
-    /// The expression cannot be evaluated. Nothing was printed.
+    /// The JSONPath expression cannot be evaluated. Nothing was printed.
     #[error(transparent)]
     Eval(#[from] EvalError),
     /// No object has the field to sort by. Nothing was printed.
@@ -64,7 +64,7 @@ pub enum OutputError {
         /// The missing field.
         what: &'static str,
     },
-    /// The answer is not a table. Nothing was printed.
+    /// The response is not a valid `Table`. Nothing was printed.
     #[error(transparent)]
     Table(#[from] TableError),
 }
@@ -90,15 +90,15 @@ impl Output {
         }
     }
 
-    /// Returns whether the client should ask the server for a `Table` instead of objects.
+    /// Returns whether the client should request a server-side `Table` instead of objects.
     pub fn wants_table(&self) -> bool {
         matches!(self, Self::Table | Self::Wide)
     }
 }
 
-/// Formats objects. With `single`, one object is printed by itself instead of in a `List`.
+/// Formats objects. With `single`, a lone object is printed by itself instead of in a `List`.
 ///
-/// Use [`render_answer`] for a full table, because the server defines its columns.
+/// Use [`render_response`] for a full table, because the server defines its columns.
 pub fn render_objects(
     objects: &[Value],
     single: bool,
@@ -108,7 +108,7 @@ pub fn render_objects(
     match output {
         Output::Name => objects.iter().map(|object| Ok(resource_name(object)? + "\n")).collect(),
         Output::CustomColumns(columns) => custom_columns(objects, columns, no_headers),
-        // Only the server's table defines more columns than the name.
+        // Without a server-side table, the name is the only known column.
         Output::Table | Output::Wide => {
             let columns = [("NAME".to_owned(), Path::parse(".metadata.name")?)];
             custom_columns(objects, &columns, no_headers)
@@ -131,7 +131,7 @@ pub fn render_objects(
     }
 }
 
-/// Formats the server's answer: a `Table`, a list, or one object.
+/// Formats a response from the server: a `Table`, a list, or a single object.
 pub fn render_answer(
     answer: Value,
     output: &Output,
@@ -180,7 +180,7 @@ pub fn resource_name(object: &Value) -> Result<String, OutputError> {
     })
 }
 
-/// Formats JSON as kubectl does: sorted keys, an indent of four, and a final line end.
+/// Formats JSON as kubectl does: sorted keys, four-space indentation and a trailing newline.
 pub fn pretty_json(value: &Value) -> String {
     let mut bytes = Vec::new();
     let format = serde_json::ser::PrettyFormatter::with_indent(b"    ");

@@ -1,4 +1,4 @@
-//! Files that get their name only when they are complete and on disk.
+//! Atomic file writes: a file gets its final name only once it is complete and fsynced.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use driftless_identity::files::{remove_if_present, sync_directory_of};
 
 use crate::cli::failure::Failure;
 
-/// A file with a temporary name until it is finished. Dropping it earlier removes the file.
+/// A file written under a temporary name and renamed by `finish`. Dropping it unfinished removes it.
 pub(in crate::cli) struct WholeFile {
     file: File,
     temporary: PathBuf,
@@ -23,9 +23,9 @@ impl WholeFile {
         temporary.push(".part");
         let temporary = PathBuf::from(temporary);
         if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(Failure::Refused(format!("{} is no file: name another", path.display())));
+            return Err(Failure::Refused(format!("{} is not a regular file; choose another path", path.display())));
         }
-        // An interrupted command may have left a file with other permissions.
+        // An interrupted command may have left a temporary file with different permissions.
         remove_if_present(&temporary)
             .map_err(|source| Failure::io("write", temporary.display().to_string(), source))?;
         let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary);
@@ -52,7 +52,7 @@ impl WholeFile {
 impl Drop for WholeFile {
     fn drop(&mut self) {
         if !self.finished {
-            // The next attempt replaces an incomplete file, so a failure here does no harm.
+            // Ignore errors: the next attempt replaces the temporary file anyway.
             let _ = std::fs::remove_file(&self.temporary);
         }
     }

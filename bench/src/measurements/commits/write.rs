@@ -1,4 +1,4 @@
-//! One PATCH and one GET at a hub with thousands of sites, and where the time of the PATCH goes.
+//! Latency of one PATCH and one GET at a hub with thousands of sites, with a per-step breakdown of the PATCH.
 
 mod steps;
 
@@ -22,16 +22,16 @@ use crate::rig::operator::{Operator, RESOURCES};
 use crate::rig::process::cpu_seconds;
 use crate::rig::workload;
 
-/// Sites that the changed profile selects.
+/// Number of sites that the patched profile selects.
 const SELECTED: usize = 20;
-/// Clients that create the sites and profiles.
+/// Number of concurrent clients that create the sites.
 const WRITERS: usize = 32;
 const PROFILE: &str = "profiles/profile-0";
-/// The steps of a write, in their order: at the hub, and then at the edge.
+/// Span names of the steps of a write at the hub, in order. `AT_EDGE` has those at the edge.
 const AT_HUB: [&str; 9] = ["parse", "check", "plan", "execute", "sign", "log", "flush", "answer", "send"];
 const AT_EDGE: [&str; 4] = ["receive", "apply", "log", "flush"];
 
-/// Measures the binary first, and then a hub and an edge in this process whose steps are timed.
+/// Measures the real binary end to end, then times each write step with an in-process hub and edge.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let sites = options.size(100, 2_000);
     let requests = options.size(50, 2_000);
@@ -91,7 +91,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Fills a hub that runs as the binary, and times its requests beside the disk.
+/// Populates a hub running as the real binary, and times its requests against raw fdatasync.
 async fn whole(
     section: &mut Section,
     options: &Options,
@@ -160,7 +160,7 @@ async fn fill(operator: &Operator, sites: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes requests one after the other. Returns the milliseconds of each, and those of the hub's CPU for one.
+/// Sends requests sequentially. Returns each one's latency and the hub's mean CPU time per request, in milliseconds.
 async fn timed(
     pid: u32,
     requests: u64,

@@ -1,4 +1,4 @@
-//! Automerge's sync protocol. It runs over every document, because nothing tells which ones differ.
+//! Automerge's sync protocol as a baseline. It must run over every document, because it cannot tell which ones differ.
 
 use anyhow::ensure;
 use automerge::sync::{Message, State, SyncDoc as _};
@@ -9,12 +9,12 @@ use super::negentropy::timed;
 use super::{Cost, Work};
 use crate::rig::progress::Progress;
 
-/// Settings that no change touches, as in the profiles of the other contenders.
+/// Number of constant settings per document, matching the profiles of the other contenders.
 const SETTINGS: usize = 24;
-/// A limit above the turns that the protocol takes.
+/// Upper bound on message flights, to catch a sync that does not terminate.
 const TURNS_MAX: u32 = 64;
 
-/// Equal documents on both sides.
+/// The Automerge documents of both sides, in sync between measurements.
 pub(super) struct Documents {
     sides: [Vec<Automerge>; 2],
     value: i64,
@@ -36,8 +36,7 @@ impl Documents {
         Ok(Self { sides, value: i64::try_from(work.events_per_document)? })
     }
 
-    /// Makes a number of changes on each side, and syncs all documents. Each side changes its own half of the
-    /// documents.
+    /// Makes `differences` changes on each side, in disjoint halves of the documents, and then syncs all documents.
     pub(super) fn reconcile(&mut self, differences: usize) -> anyhow::Result<Cost> {
         let half = self.sides[0].len() / 2;
         for number in 0..differences {
@@ -55,7 +54,7 @@ impl Documents {
         let mut before = [None; 2];
         // The loop ends when neither side has a message about any document.
         while quiet < 2 {
-            ensure!(turn < TURNS_MAX, "automerge's protocol comes to rest");
+            ensure!(turn < TURNS_MAX, "automerge's sync protocol did not terminate");
             let messages = timed(&mut cost.cpu[side], || say(&self.sides[side], &mut states[side]));
             quiet = if messages.is_empty() { quiet + 1 } else { 0 };
             for Sent { bytes, changes, .. } in &messages {
@@ -71,7 +70,7 @@ impl Documents {
         }
         let [here, there] = &mut self.sides;
         let equal = here.iter_mut().zip(there).all(|(here, there)| here.get_heads() == there.get_heads());
-        ensure!(equal, "automerge's protocol makes documents equal");
+        ensure!(equal, "documents still differ after automerge's sync protocol");
         cost.bytes_with_events = Some(cost.bytes);
         cost.bytes -= events;
         cost.turns = before.into_iter().flatten().max().unwrap_or(turn);
@@ -79,11 +78,11 @@ impl Documents {
     }
 }
 
-/// A message about one document.
+/// An encoded Automerge sync message for one document.
 struct Sent {
     document: usize,
     bytes: Vec<u8>,
-    /// Bytes of changes in the message.
+    /// Size of the changes within the message, in bytes.
     changes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Times and ids of events, and the difference between two sets of them.
+//! Sets of timestamped event ids, and the size of their difference.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use driftless_core::name::Scope;
 use driftless_core::replica::Replica;
 use driftless_core::store::MemoryStore;
 
-/// The time of an event, and its id.
+/// An event's timestamp in milliseconds, and its id.
 pub(super) type Dated = (u64, [u8; 32]);
 
-/// Returns the events in these scopes.
+/// Returns the timestamped ids of all events that the replica stores in `scopes`.
 pub(super) fn of(replica: &Replica<MemoryStore>, scopes: &[Scope]) -> anyhow::Result<BTreeSet<Dated>> {
     let mut found = BTreeSet::new();
     for scope in scopes {
@@ -31,7 +31,7 @@ fn dated(item: &Item) -> Option<Dated> {
     }
 }
 
-/// Returns the number of events that only the first set has, and then that of the second.
+/// Returns the number of events only in `here`, and the number only in `there`.
 pub(super) fn missing(here: &BTreeSet<Dated>, there: &BTreeSet<Dated>) -> [usize; 2] {
     [here.difference(there).count(), there.difference(here).count()]
 }

@@ -1,6 +1,8 @@
-//! Negentropy compares fingerprints of ranges, and splits ranges until they are equal or short.
+//! Negentropy as a baseline: range-based set reconciliation, which compares fingerprints of ranges and splits them
+//! until they are equal or short.
 //!
-//! Items are ordered by time, then by id. The cost excludes building the sorted sets, because a node would keep them.
+//! Items are ordered by time, then by id. The cost excludes building the sorted sets, because a node would maintain
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +13,19 @@ use super::Cost;
 use super::ids::{self, Dated};
 use crate::rig::process::thread_cpu_seconds;
 
-/// Messages have no size limit, which needs the fewest round trips.
+/// Frame size limit. 0 means unlimited, which minimises round trips.
 const FRAME_BYTES_MAX: u64 = 0;
 
-/// The positions of the differences in the order of the items.
+/// Where the differing items fall in negentropy's time order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Differences {
-    /// The differences are the newest items, as after a cut link.
+    /// The differences are the newest items, as after a partition.
     Newest,
-    /// The differences are anywhere, as if all events had one time.
+    /// The differences are spread uniformly, as if all events had the same timestamp.
     Anywhere,
 }
 
-/// Reconciles two sets. The second side asks the first.
+/// Reconciles two sets with negentropy, with `there` as the initiator and `here` as the responder.
 pub(super) fn reconcile(
     here: &BTreeSet<Dated>,
     there: &BTreeSet<Dated>,
@@ -48,7 +50,7 @@ pub(super) fn reconcile(
         }
     }
     ensure!([need.len(), have.len()] == ids::missing(here, there), "negentropy finds what is missing");
-    // The asking side requests missing ids, and sends its own events together with the request.
+    // The initiator requests the missing ids, and sends its own events with that request.
     cost.bytes += (need.len() * Item::default().len()) as u64;
     cost.turns += u32::from(!need.is_empty());
     Ok(cost)
@@ -64,7 +66,7 @@ fn sealed(events: &BTreeSet<Dated>, lie: Differences) -> anyhow::Result<Negentro
     Ok(storage)
 }
 
-/// Runs some work, and adds its CPU time in seconds.
+/// Runs `work`, and adds the thread CPU seconds that it took to `cpu`.
 pub(super) fn timed<T>(cpu: &mut f64, work: impl FnOnce() -> T) -> T {
     let before = thread_cpu_seconds();
     let done = work();

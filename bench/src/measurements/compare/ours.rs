@@ -1,4 +1,4 @@
-//! Driftless itself: vectors of chains, compared by the engines of real nodes.
+//! Driftless's own reconciliation: version vectors, exchanged by the engines of real nodes.
 
 use std::collections::BTreeSet;
 
@@ -14,33 +14,33 @@ use super::{Cost, Work};
 use crate::rig::pair::{NAMESPACE, Other, Pair, SITE};
 use crate::rig::workload;
 
-/// Events that share a signature.
+/// Number of events committed under one signature.
 const GROUP_EVENTS: usize = 64;
 
-/// Two nodes with half of the documents each: a hub and an edge, or two hubs.
+/// Two Driftless nodes, a hub and an edge or two hubs, each of which writes half of the documents.
 pub(super) struct Ours {
     pair: Pair,
     other: Other,
-    /// Other hubs that write, grouped by the side that hears them.
+    /// Additional writing hubs, grouped by the side that receives their events.
     writers: [Vec<Replica<MemoryStore>>; 2],
-    /// Events of the authority in the measured scopes, which do not count as work.
+    /// The authority's enrolment events in the measured scopes, which are excluded from the workload.
     enrolment: BTreeSet<Dated>,
     documents: usize,
     /// The last written value. Every change sets a new one.
     value: u64,
-    /// The time of the last write.
+    /// Timestamp of the last write.
     time_ms: u64,
-    /// Differences that are not reconciled yet.
+    /// Number of events that each side was missing after the last call to `diverge`.
     differences: usize,
 }
 
 impl Ours {
-    /// Makes two nodes that hold equal events.
+    /// Creates two nodes that store the same events.
     pub(super) fn new(other: Other, work: Work) -> anyhow::Result<Self> {
         Self::of(Pair::enrolled(other), other, [vec![], vec![]], work)
     }
 
-    /// Makes two hubs that hold equal events. Each of them hears a number of other hubs.
+    /// Creates two hubs that store the same events, each of which also receives the writes of `others` further hubs.
     pub(super) fn with_writers(others: u16, work: Work) -> anyhow::Result<Self> {
         let (pair, mut writers) = Pair::with_writers(2 * others);
         let second = writers.split_off(usize::from(others));
@@ -70,11 +70,11 @@ impl Ours {
         }
         ours.pair.carry();
         let [here, there] = ours.ids()?;
-        ensure!(here == there && here.len() == work.documents * work.events_per_document, "a shared past");
+        ensure!(here == there && here.len() == work.documents * work.events_per_document, "both nodes must start with the full shared history");
         Ok(ours)
     }
 
-    /// Writes a number of events on each side that the other side lacks.
+    /// Writes `events` events on each side that the other side lacks.
     pub(super) fn differ(&mut self, events: usize) -> anyhow::Result<()> {
         self.write(events)?;
         self.differences = events;
@@ -83,7 +83,7 @@ impl Ours {
         Ok(())
     }
 
-    /// Returns the ids of the events that each side holds.
+    /// Returns the ids of the workload events that each side stores.
     pub(super) fn ids(&self) -> anyhow::Result<[BTreeSet<Dated>; 2]> {
         let [here, there] = &self.pair.replicas;
         Ok([&ids::of(here, &scopes())? - &self.enrolment, &ids::of(there, &scopes())? - &self.enrolment])
@@ -95,7 +95,7 @@ impl Ours {
         let [here, there] = self.ids()?;
         ensure!(here == there, "nothing is missing any more");
         let [hub, other] = exchange.said;
-        ensure!((hub.event_bytes > 0) == (self.differences > 0), "events travel if some are missing");
+        ensure!((hub.event_bytes > 0) == (self.differences > 0), "events must be sent if and only if some are missing");
         let all = hub.bytes + other.bytes;
         let events = hub.event_bytes + other.event_bytes;
         Ok(Cost {
@@ -106,7 +106,7 @@ impl Ours {
         })
     }
 
-    /// Writes events. Each side changes its own documents in turn.
+    /// Writes `events` events on each side, round-robin over that side's documents.
     fn write(&mut self, events: usize) -> anyhow::Result<()> {
         let first = self.value == 0;
         for number in 0..events {
@@ -145,7 +145,7 @@ fn scopes() -> [Scope; 2] {
     [Scope::profiles(&namespace), Scope::site(&namespace, &site)]
 }
 
-/// Returns a side's write to its document with this number. It creates the document, or changes one field.
+/// Returns the write by which a side creates its document `number` (if `make`) or changes one of its fields.
 fn written(other: Other, side: usize, number: usize, make: bool, value: u64) -> Write {
     match (side, other, make) {
         (1, Other::Edge, _) => machine(number, make, value),
@@ -154,7 +154,7 @@ fn written(other: Other, side: usize, number: usize, make: bool, value: u64) -> 
     }
 }
 
-/// Returns a write to a machine of the site. Only the site's own node may write machines.
+/// Returns a write to one of the site's machines, a kind that only the site's own node may write.
 fn machine(number: usize, make: bool, value: u64) -> Write {
     let name = format!("{SITE}.m{number}");
     let document = Document::new(Kind::Machine, NAMESPACE, &name).expect("a valid name");

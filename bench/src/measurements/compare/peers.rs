@@ -1,6 +1,6 @@
-//! Driftless, NATS and etcd on the same work, in turns: a hub, ten followers, and documents of 1 KB.
+//! Runs the same workload on Driftless, NATS and etcd, interleaved: a hub, ten followers, and 1 KB documents.
 //!
-//! Each system runs as its real processes, and is asked through its public interface. One thread drives all clients.
+//! Each system runs as its real processes and is accessed through its public API. One thread drives all clients.
 
 mod etcd;
 mod nats;
@@ -20,13 +20,13 @@ use crate::report::samples::Samples;
 use crate::report::{Section, Table};
 use crate::rig::disk;
 
-/// The columns, each with the durability of an acknowledged write.
+/// Column titles: each system, and whether it fsyncs a write before acknowledging it.
 const COLUMNS: [&str; 5] =
     ["Driftless, synced", "NATS, not synced", "NATS, synced", "etcd, synced", "the disk alone"];
 const NATS: (&str, &str) = ("nats-server", "go install github.com/nats-io/nats-server/v2@latest");
 const ETCD: (&str, &str) = ("etcd", "apt-get install etcd-server");
 
-/// Gives each system all the work, round after round, and reports medians.
+/// Runs the whole workload on each system in every round, and reports medians.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let sizes = Sizes::of(options);
     let rounds = options.repeat.unwrap_or(options.size(1, 3)).max(1);
@@ -77,7 +77,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Measures what the disk allows a system that syncs each write at the hub, and then at each follower.
+/// Measures the disk's lower bound for a system that fsyncs each write at the hub and then at each follower.
 fn limits(dir: &Path, sizes: Sizes) -> anyhow::Result<Figures> {
     let alone = disk::syncs(dir, 1, sizes.changes, sizes.pause)?;
     let together = disk::syncs(dir, sizes.followers, sizes.changes, sizes.pause)?;

@@ -1,4 +1,4 @@
-//! The screen of a running demo: its nodes, and commands to try.
+//! Overview that a running demo prints: its nodes, and commands to try.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::print;
 use crate::cli::output::table::align;
 
-/// Prints the nodes and ten commands.
+/// Prints the table of nodes and ten commands to try.
 pub(super) fn show(fleet: &Fleet, plan: &Plan, dir: &Path, is_kept: bool) -> Result<(), Failure> {
     let header = ["NODE", "ROLE", "REGION", "API", "QUIC", "DATA"].map(str::to_owned).to_vec();
     let rows = fleet.nodes().iter().map(|node| {
@@ -35,7 +35,7 @@ pub(super) fn show(fleet: &Fleet, plan: &Plan, dir: &Path, is_kept: bool) -> Res
     Ok(())
 }
 
-/// Returns commands for another terminal. They make a change, cut the links, and heal them.
+/// Returns commands to run in another terminal. They partition a hub, make conflicting changes, and heal the partition.
 fn commands(plan: &Plan, dir: &Path) -> String {
     let program = std::env::current_exe().unwrap_or_else(|_| "driftless".into());
     let mut hubs = plan.hubs().map(|hub| hub.name.as_str());

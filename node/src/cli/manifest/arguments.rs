@@ -1,12 +1,12 @@
-//! Values and changes given as arguments: `pos.replicas=4`, `class=store`, `class-`.
+//! Parses values and changes given as arguments, such as `pos.replicas=4`, `class=store` and `class-`.
 //!
-//! The rules of manifests ([`driftless_format::yaml`]) apply to values. They refuse `country=no`, and they read
-//! `dns=[10.0.0.2, 10.0.0.3]` as a list. Paths stay text here; the command that uses them parses them.
+//! Values follow the YAML rules for manifests ([`driftless_format::yaml`]): the ambiguous `country=no` is rejected, and
+//! `dns=[10.0.0.2, 10.0.0.3]` is a list. Paths are returned as strings for the calling command to parse.
 
 use driftless_format::yaml::{YamlError, parse};
 use serde_json::Value;
 
-/// The reason why an argument is refused. Nothing was changed.
+/// Error parsing a `PATH=VALUE` or `KEY=VALUE` argument. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ValueError {
     /// The argument has no `=`, or nothing before it. Nothing was changed.
@@ -21,10 +21,10 @@ pub enum ValueError {
         /// The argument as written.
         argument: String,
     },
-    /// The value is invalid. Nothing was changed.
+    /// The value is not valid YAML. Nothing was changed.
     #[error(transparent)]
     Yaml(#[from] YamlError),
-    /// The value holds several documents. Nothing was changed.
+    /// The value contains several YAML documents. Nothing was changed.
     #[error("{text:?} is more than one value; quote it")]
     Several {
         /// The value as written.
@@ -32,7 +32,7 @@ pub enum ValueError {
     },
 }
 
-/// Parses one value. An empty argument is the empty text.
+/// Parses an argument as one YAML value. An empty argument is the empty string.
 pub fn parse_value(text: &str) -> Result<Value, ValueError> {
     if text.is_empty() {
         return Ok(Value::from(""));
@@ -61,7 +61,7 @@ pub fn parse_assignment(argument: &str) -> Result<(String, Value), ValueError> {
     }
 }
 
-/// Parses `KEY=VALUE`, which sets a label or annotation, or `KEY-`, which removes it. Values are text.
+/// Parses `KEY=VALUE`, which sets a label or annotation, or `KEY-`, which removes it. Values are always strings.
 pub fn parse_label_change(argument: &str) -> Result<(String, Option<String>), ValueError> {
     let change = match argument.split_once('=') {
         Some((key, value)) => (key, Some(value.to_owned())),

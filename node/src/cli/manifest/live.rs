@@ -1,4 +1,4 @@
-//! Requests about many resources: their current state, and the names that a selector matches.
+//! Bulk reads: the current state of many resources, and the resources that match a selector.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
@@ -8,15 +8,15 @@ use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 
-/// Most resources in one request.
+/// Maximum number of resources in one `POST /v1/resources` request.
 const TOGETHER_MAX: usize = 500;
-/// Most requests under way at a time.
+/// Maximum number of concurrent bulk reads.
 const QUESTIONS_MAX: usize = 2;
 
 /// Kind, namespace and name of a resource.
 pub(in crate::cli) type Target = (Resource, String, String);
 
-/// Returns the resources without their status, in the order of the targets; `None` for a missing one.
+/// Fetches the current resources, without status, in the order of `targets`. A missing resource yields `None`.
 pub(in crate::cli) async fn present(
     session: &Session,
     targets: &[Target],
@@ -29,14 +29,14 @@ pub(in crate::cli) async fn present(
         let question = json!({"resources": targets.iter().map(name).collect::<Vec<_>>()});
         match session.post(&path, &question).await?["resources"].take() {
             Value::Array(found) if found.len() == targets.len() => Ok(found),
-            _ => Err(Failure::answer("what is there", "it does not have every resource that was named")),
+            _ => Err(Failure::answer("a bulk read", "it does not have an entry for every requested resource")),
         }
     });
     let found: Vec<Vec<Value>> = answers.buffered(QUESTIONS_MAX).try_collect().await?;
     Ok(found.into_iter().flatten().map(|found| Some(found).filter(|found| !found.is_null())).collect())
 }
 
-/// Lists the resources of a kind in the session's namespace. A selector limits the list to matching labels.
+/// Lists the resources of a kind in the session's namespace, optionally filtered by a label selector.
 pub(in crate::cli) async fn matching(
     session: &Session,
     resource: Resource,

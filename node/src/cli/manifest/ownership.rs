@@ -1,9 +1,9 @@
-//! Commands that root runs leave a node's files with the node's account.
+//! Preserves file ownership when root runs a command on a node's data directory.
 //!
-//! Root may work on the data directory of a node that runs as a service user. The node could not read files that
-//! belong to root. The command therefore gives them to the node's account, however it ends.
+//! A node that runs as a service user could not read files created by root, so the command chowns them to the node's
+//! user, however it ends.
 //!
-//! The command does not follow symbolic links, because the service user may have made them.
+//! Symbolic links are never followed, because the service user may have planted them.
 
 use std::future::Future;
 use std::io;
@@ -18,10 +18,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::failure::Failure;
 
-/// The entries that nodes create in their data directories, the store first. Their owner is the node's account.
+/// Entries that a node creates in its data directory. The owner of the first that exists identifies the node's user.
 const OF_NODES: [&str; 6] = ["store", "identity", "issued", "rekey", "store.restoring", "admin.kubeconfig"];
 
-/// Runs a command that changes a data directory, and then restores the owner of its files.
+/// Runs `work`, which modifies a data directory, and then restores the ownership of its files, even after an error or
+/// panic.
 pub(in crate::cli) async fn keep<T>(
     data_dir: &Path,
     work: impl Future<Output = Result<T, Failure>>,
@@ -37,7 +38,7 @@ pub(in crate::cli) async fn keep<T>(
     }
 }
 
-/// The account of a node, if it differs from that of this process.
+/// The user and group that own a node's data directory, when the command runs as root and the node does not.
 #[derive(Debug, Clone)]
 struct Owner {
     data_dir: PathBuf,
@@ -48,7 +49,8 @@ struct Owner {
 }
 
 impl Owner {
-    /// Finds the node's account. It returns `None` if this process is not root, or if the node itself runs as root.
+    /// Determines the node's user from its files or the nearest existing parent directory. Returns `None` if this
+    /// process is not root, or if the node itself runs as root.
     fn to_keep(data_dir: &Path) -> io::Result<Option<Self>> {
         if !geteuid().is_root() {
             return Ok(None);
@@ -71,7 +73,7 @@ impl Owner {
         Ok(None)
     }
 
-    /// Gives the node's account every file of root among the node's own files.
+    /// Recursively chowns the root-owned files among the node's entries to the node's user.
     fn take_over(&self) -> io::Result<()> {
         let Some(dir) = open(CWD, self.data_dir.as_path())? else { return Ok(()) };
         if self.is_new {
@@ -99,20 +101,20 @@ impl Owner {
         Ok(())
     }
 
-    /// Restores the owner when a signal ends the command. The command blocks its own thread, so another one waits for
-    /// signals.
+    /// Restores ownership and exits when SIGINT or SIGTERM arrives. Uses a separate thread, because the command blocks
+    /// its own.
     fn keep_when_interrupted(&self) {
         let owner = self.clone();
         std::thread::spawn(move || {
             let told = |error| {
                 crate::cli::output::note::note(&format!(
-                    "{} may have files of root now: {error}",
+                    "{} may now contain files owned by root: {error}",
                     owner.data_dir.display()
                 ));
             };
             // Without a signal handler, an interrupt ends the command at once.
             if let Err(error) = wait_for_signal() {
-                return tracing::warn!(%error, "signals cannot be received");
+                return tracing::warn!(%error, "cannot install signal handlers");
             }
             owner.take_over().unwrap_or_else(told);
             std::process::exit(INTERRUPTED);
@@ -130,7 +132,7 @@ fn wait_for_signal() -> io::Result<()> {
     })
 }
 
-/// The exit code that shells report for a program ended by Ctrl-C.
+/// Exit code for termination by Ctrl-C (128 + SIGINT).
 const INTERRUPTED: i32 = 130;
 
 /// Opens a directory; `None` for anything else, including symbolic links.

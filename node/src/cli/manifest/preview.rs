@@ -1,4 +1,4 @@
-//! The preview asks the node which sites a change would affect, and prints the answer.
+//! Impact preview: asks the node which sites a set of changes would affect, and formats the response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use crate::cli::client::resource_names::Resource;
 use crate::cli::commands::fleet::limit;
 use crate::cli::failure::Failure;
 
-/// Most sites, paths or exceptions printed, each.
+/// Maximum number of entries printed in each list of sites, paths or overrides.
 const TOLD_MAX: usize = 10;
-/// Most characters printed of a value.
+/// Maximum number of characters printed of a value.
 const VALUE_CHARS_MAX: usize = 40;
 
-/// Resources that would change together.
+/// A set of pending changes and deletions whose impact on sites is evaluated together.
 #[derive(Debug, Default)]
 pub(in crate::cli) struct Planned {
     apply: Vec<Value>,
@@ -26,9 +26,9 @@ pub(in crate::cli) struct Planned {
 }
 
 impl Planned {
-    /// Adds a change from the current resource, null for a new one, to the wanted one.
+    /// Adds a change from `live` (null for a new resource) to `would_be`.
     ///
-    /// The preview skips invalid resources, so that it still covers the others. The node refuses them when the
+    /// Invalid resources are skipped, so that the preview still covers the others. The node rejects them when the
     /// command sends them.
     pub(in crate::cli) fn change(&mut self, resource: Resource, live: &Value, would_be: Value) {
         let name = would_be["metadata"]["name"].as_str().unwrap_or_default();
@@ -45,7 +45,7 @@ impl Planned {
         }
     }
 
-    /// Asks the node for the impact. The node refuses if it exceeds `max_sites`.
+    /// Requests the impact of the changes from the node, which rejects the request if it exceeds `max_sites`.
     pub(in crate::cli) async fn impact(
         &self,
         session: &Session,
@@ -61,8 +61,8 @@ impl Planned {
         question
     }
 
-    /// Refuses several changes that together affect too many sites. The node itself checks a single change when it
-    /// makes it.
+    /// Fails if the changes together affect more sites than the limit allows. A single change is not checked here,
+    /// because the node checks it during the write.
     pub(in crate::cli) async fn check(
         &self,
         session: &Session,
@@ -86,8 +86,8 @@ impl Planned {
     }
 }
 
-/// Keeps the parts of a resource that a site's configuration can depend on. Annotations and status often make up most
-/// of a resource, and are left out.
+/// Reduces a resource to the fields that a site's configuration can depend on, dropping the status and most
+/// annotations, which often make up the bulk of it.
 fn what_matters(resource: &Value) -> Value {
     let metadata = &resource["metadata"];
     let permit: BTreeMap<_, _> =
@@ -110,7 +110,7 @@ fn concerns_sites(resource: Resource) -> bool {
     kinds.iter().any(|kind| Resource::of_kind(*kind) == resource)
 }
 
-/// Formats an impact for people.
+/// Formats an impact response as human-readable text.
 pub(in crate::cli) fn text(impact: &Value) -> String {
     let count = |value: &Value| value.as_u64().unwrap_or_default();
     let list = |pointer: &str| impact.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default();

@@ -1,31 +1,31 @@
-//! The three-way patch of `apply`. It compares the last applied manifest, the new manifest and the live resource.
+//! The three-way merge behind `apply`, which compares the last applied manifest, the new manifest and the live
+//! resource.
 //!
-//! The result is a JSON merge patch (RFC 7396), as kubectl makes for kinds without a strategic merge:
+//! The result is a JSON merge patch (RFC 7396), like the one kubectl computes for kinds without strategic merge:
 //!
 //! - It sets each value of the manifest that differs from the live resource.
 //! - It removes each value that the last apply set and the manifest no longer has.
-//! - It keeps each value that others set and no apply ever did. This holds even inside a map that the manifest
-//!   dropped.
-//! - It ignores fields that nodes set, which a manifest read from a node contains.
+//! - It keeps each value that was set by others and never by an apply, even inside a map that the manifest dropped.
+//! - It ignores server-set fields, which a manifest exported from a node contains.
 
 use driftless_api::is_same_log;
 use driftless_core::name::Document;
 use serde_json::{Map, Value, json};
 
-/// The annotation that keeps the last applied manifest.
+/// Annotation that stores the last applied manifest, shared with kubectl.
 pub(in crate::cli) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The field with the version at which a manifest was read. The annotation keeps it, so that users can apply one file
-/// repeatedly.
+/// Metadata field with the version at which a manifest was exported. It is kept in the last-applied annotation, so that
+/// the same file can be applied repeatedly.
 const VERSION: &str = "resourceVersion";
-/// The other fields that nodes set in `metadata`.
+/// Server-set fields of `metadata`, other than `resourceVersion`.
 const OF_NODES: [&str; 6] =
     ["uid", "generation", "creationTimestamp", "deletionTimestamp", "managedFields", "selfLink"];
 
-/// Adds to a manifest the annotation that remembers it.
+/// Returns the manifest with a last-applied annotation that records its own content.
 pub(in crate::cli) fn with_last_applied(manifest: &Value) -> Value {
     let mut remembered = without(manifest, &OF_NODES);
-    // kubectl writes this form: annotations even if empty, without this one, and a final line feed.
+    // Match kubectl's format: `annotations` present even if empty, without this annotation, and a trailing newline.
     match remembered["metadata"]["annotations"].as_object_mut() {
         Some(annotations) => drop(annotations.remove(LAST_APPLIED)),
         None => remembered["metadata"]["annotations"] = json!({}),
@@ -35,12 +35,12 @@ pub(in crate::cli) fn with_last_applied(manifest: &Value) -> Value {
     annotated
 }
 
-/// Returns the manifest that was applied last, if the live resource remembers one.
+/// Returns the last applied manifest from the live resource's annotation, if it has one.
 pub(in crate::cli) fn last_applied(live: &Value) -> Option<Value> {
     serde_json::from_str(live["metadata"]["annotations"][LAST_APPLIED].as_str()?).ok()
 }
 
-/// Removes fields that nodes set: the given fields of `metadata`, and the status of resources that operators write.
+/// Returns the manifest without the given `metadata` fields, and without `status` unless a site writes it.
 fn without(manifest: &Value, of_nodes: &[&str]) -> Value {
     let mut manifest = manifest.clone();
     if let Some(metadata) = manifest.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -59,9 +59,9 @@ fn document(manifest: &Value) -> Option<Document> {
     Document::new(kind, metadata("namespace").unwrap_or_default(), metadata("name")?).ok()
 }
 
-/// Returns the merge patch from `live` to `wanted`; `None` if they agree.
+/// Returns the three-way merge patch from `live` to `desired`, or `None` if nothing needs to change.
 ///
-/// `wanted` must already have its annotation, see [`with_last_applied`].
+/// `desired` must already carry its annotation; see [`with_last_applied`].
 pub(in crate::cli) fn patch(live: &Value, wanted: &Value) -> Option<Value> {
     let last = without(&last_applied(live).unwrap_or_default(), &OF_NODES);
     let last_spoken = without(&last, &[VERSION]);
@@ -74,7 +74,7 @@ pub(in crate::cli) fn patch(live: &Value, wanted: &Value) -> Option<Value> {
     (!patch.is_empty()).then_some(Value::Object(patch))
 }
 
-/// Removes the annotation from a patch, with the maps around it that become empty.
+/// Removes the last-applied annotation from a patch, along with any enclosing maps that become empty.
 fn drop_last_applied(patch: &mut Map<String, Value>) {
     let Some(metadata) = patch.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
@@ -88,9 +88,10 @@ fn drop_last_applied(patch: &mut Map<String, Value>) {
     }
 }
 
-/// Returns whether others changed the resource after the manifest was read.
+/// Returns whether the resource was changed by others after the manifest was exported.
 ///
-/// The manifest then has an older version from this node, which is not the version of the last apply.
+/// That is the case if the manifest has an older `resourceVersion` from this node, other than the one recorded by the
+/// last apply.
 pub(in crate::cli) fn is_outdated(manifest: &Value, live: &Value) -> bool {
     let version = |resource: &Value| resource["metadata"][VERSION].as_str().unwrap_or_default().to_owned();
     let read_at = version(manifest);
@@ -135,10 +136,10 @@ fn between(last: &Value, wanted: &Value, live: &Value) -> Map<String, Value> {
     patch
 }
 
-/// Returns the patch that removes from `live` only the values applied last; `None` if they are already gone.
+/// Returns the patch that removes only the last applied values from `live`, or `None` if they are already gone.
 fn removal(last: &Value, live: &Value) -> Option<Value> {
     let (Value::Object(last), Value::Object(live)) = (last, live) else {
-        // Others replaced a value by a map, or a map by a value.
+        // If others replaced a scalar with a map or the reverse, the value is now theirs and is kept.
         return (last.is_object() == live.is_object()).then_some(Value::Null);
     };
     let below: Map<String, Value> =
@@ -188,7 +189,7 @@ mod tests {
         Value::Object(map)
     }
 
-    /// Compares `apply` with the rule in its help, leaf by leaf, while others patch the resource.
+    /// Checks `apply` leaf by leaf against the rule in its help text, while other clients patch the resource.
     #[test]
     fn apply_sets_what_the_manifest_sets_and_removes_only_what_the_last_one_set() {
         for seed in seeds(2_000) {
@@ -270,7 +271,7 @@ mod tests {
         })
     }
 
-    /// Returns the resource after its first apply, with the fields that a node adds.
+    /// Returns the live resource after its first apply, including server-set fields.
     fn applied(values: Value) -> Value {
         let mut live = with_last_applied(&profile(values));
         live["metadata"]["uid"] = json!("u");

@@ -1,15 +1,15 @@
 //! kubectl's dialect of JSONPath: templates for `-o jsonpath=`, and single paths for columns and sorting.
 //!
 //! A template is text with actions in braces: `{.items[*].metadata.name}`, `{range .items[*]}…{end}`, `{"\n"}`. A
-//! missing key prints nothing, and an index out of bounds is an error. A space separates the values of one action.
-//! Objects and lists print as JSON. `$` and `@` are the current item, also within a range.
+//! missing key prints nothing, and an index out of bounds is an error. The values of one action are separated by
+//! spaces. Objects and lists print as JSON. Both `$` and `@` refer to the current item, even within a range.
 //!
-//! The file `jsonpath/kubectl.json` holds what kubectl prints for some hundred templates. The two differ here:
+//! `jsonpath/kubectl.json` records kubectl's output for several hundred templates. Known differences from kubectl:
 //!
 //! - `['a.b']` first looks for the key `a.b`, and then for `b` inside `a`. kubectl only does the latter.
-//! - `{.}` is the current item, as `{@}` is. kubectl prints nothing.
-//! - `.items[*].dns[*]` passes over an empty list. kubectl also leaves out every item behind it.
-//! - `..*`, `["key"]`, filters within filters, and comparisons of integers with fractions work here alone.
+//! - `{.}` is the current item, like `{@}`. kubectl prints nothing.
+//! - `.items[*].dns[*]` skips an empty list. kubectl also omits every item after it.
+//! - `..*`, `["key"]`, nested filters, and comparisons of integers with floats are supported only here.
 
 mod escapes;
 mod eval;
@@ -20,10 +20,10 @@ use serde_json::Value;
 pub use eval::EvalError;
 pub use parse::ParseError;
 
-/// Longest expression, in bytes.
+/// Maximum length of an expression, in bytes.
 pub const EXPRESSION_BYTES_MAX: usize = 8 << 10;
 
-/// A parsed template.
+/// A parsed JSONPath template, as given to `-o jsonpath=`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Template {
     nodes: Vec<Node>,
@@ -35,7 +35,7 @@ impl Template {
         Ok(Self { nodes: parse::template(text)? })
     }
 
-    /// Evaluates the template, without a final line end.
+    /// Evaluates the template against `value`. No trailing newline is added.
     pub fn render(&self, value: &Value) -> Result<String, EvalError> {
         let mut out = String::new();
         eval::render(&self.nodes, value, &mut out)?;
@@ -43,7 +43,7 @@ impl Template {
     }
 }
 
-/// One path, as in `--sort-by` and `custom-columns`.
+/// A single parsed JSONPath expression, as used by `--sort-by` and `custom-columns`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Path {
     steps: Vec<Step>,
@@ -55,13 +55,13 @@ impl Path {
         Ok(Self { steps: parse::relaxed_path(text)? })
     }
 
-    /// Returns all values that the path reaches, in order; none if a key is missing.
+    /// Returns all values that the path matches, in order. A missing key matches nothing.
     pub fn find<'a>(&'a self, value: &'a Value) -> Result<Vec<&'a Value>, EvalError> {
         eval::find(&self.steps, value)
     }
 }
 
-/// Formats a value as an action does: text unchanged, objects and lists as JSON.
+/// Formats a value as a template prints it: strings unquoted, objects and lists as JSON.
 pub fn text_of(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -73,7 +73,7 @@ pub fn text_of(value: &Value) -> String {
     }
 }
 
-/// Formats a fraction as Go does: with an exponent below 0.0001, and from a million on.
+/// Formats a float as Go does: in exponent notation below 0.0001 and from one million up.
 fn text_of_fraction(fraction: f64) -> String {
     let scientific = format!("{fraction:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
@@ -92,7 +92,7 @@ enum Node {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
-    /// A quoted text, a number or a truth value. It replaces what the path has reached.
+    /// A string, number or boolean literal, which replaces the values matched so far.
     Literal(Value),
     /// `.key`.
     Key(String),
@@ -106,7 +106,7 @@ enum Step {
     Index(i64),
     /// `[start:end:step]`.
     Slice { start: Option<i64>, end: Option<i64>, step: usize },
-    /// `[0,2]`, `['a','b']`: what each of these steps reaches.
+    /// `[0,2]`, `['a','b']`: the matches of all these steps.
     Union(Vec<Step>),
     /// `[?(…)]`.
     Filter(Box<Filter>),
@@ -115,7 +115,7 @@ enum Step {
 #[derive(Clone, Debug, PartialEq)]
 struct Filter {
     left: Vec<Step>,
-    /// The comparison. Without one, the left side must exist.
+    /// Operator and right-hand side. Without them, the filter tests that the left side exists.
     compare: Option<(Comparison, Vec<Step>)>,
 }
 

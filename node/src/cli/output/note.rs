@@ -5,11 +5,11 @@ use std::io::{self, Write as _};
 
 /// Prints a message for the user on standard error.
 pub(in crate::cli) fn note(text: &str) {
-    // A closed standard error leaves no way to report the failure.
+    // If standard error is closed, there is nowhere to report the failure.
     let _ = writeln!(io::stderr().lock(), "{}", harmless(text));
 }
 
-/// Replaces each character that would control the terminal, except line ends and tabs.
+/// Replaces terminal control characters, except newlines and tabs, with U+FFFD.
 pub(super) fn harmless(text: &str) -> Cow<'_, str> {
     let steers = |c: char| steers(c) && !matches!(c, '\n' | '\t');
     if text.contains(steers) {
@@ -20,7 +20,7 @@ pub(super) fn harmless(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns whether a character controls the terminal: control characters, and those that change the text direction.
+/// Returns whether a character can manipulate a terminal: a control character or a bidirectional override.
 pub(in crate::cli) fn steers(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

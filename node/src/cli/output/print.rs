@@ -1,7 +1,7 @@
-//! Answers go to standard output, and messages about them to standard error.
+//! Writes command results to standard output.
 //!
-//! A node's answer may contain text written by any user at a site. This module keeps such text from controlling the
-//! terminal.
+//! A node's response may contain text written by any user at a site, so this module sanitises it to prevent terminal
+//! escape injection.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -9,17 +9,18 @@ use super::Output;
 use super::note::harmless;
 use crate::cli::failure::Failure;
 
-/// Prints an answer for people. If the reader closes the stream, as `head` does, the command ends quietly.
+/// Prints human-readable output with control characters replaced. If the reader closes the pipe, as `head` does, the
+/// command ends quietly.
 pub(in crate::cli) fn out(text: &str) -> Result<(), Failure> {
     bytes(harmless(text).as_bytes())
 }
 
-/// Prints text for programs. Only a terminal gets it with control characters replaced.
+/// Prints machine-readable output unchanged, unless standard output is a terminal, in which case it is sanitised.
 pub(in crate::cli) fn exact(text: &str) -> Result<(), Failure> {
     if io::stdout().is_terminal() { out(text) } else { bytes(text.as_bytes()) }
 }
 
-/// Prints an answer in the format that `-o` selected.
+/// Prints rendered output, treating it as machine-readable or human-readable according to the `-o` format.
 pub(in crate::cli) fn out_as(output: &Output, text: &str) -> Result<(), Failure> {
     match output {
         Output::Json | Output::Yaml | Output::JsonPath(_) => exact(text),

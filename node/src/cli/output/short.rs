@@ -1,8 +1,8 @@
-//! Short forms of ids and paths.
+//! Short display forms of event ids and JSON pointers.
 
 use driftless_core::json::pointer::keys;
 
-/// Shortens an event's id to 12 characters, enough for people to compare.
+/// Abbreviates an event id to 12 characters, enough to compare by eye.
 pub(in crate::cli) fn short(id: &str) -> String {
     id.chars().take(12).collect()
 }

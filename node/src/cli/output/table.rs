@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::note::steers;
 
-/// The options of a printed table.
+/// Display options for a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableStyle {
-    /// Include the columns of priority 1 and more.
+    /// Include columns with priority 1 or higher, as `-o wide` does.
     pub wide: bool,
     /// Omit the header line.
     pub no_headers: bool,
@@ -17,10 +17,10 @@ pub struct TableStyle {
     pub with_namespace: bool,
 }
 
-/// The reason why an answer is not a table. Nothing was printed.
+/// Error for a response that is not a valid `Table`. Nothing was printed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
-    /// A part is missing or has another shape. Nothing was printed.
+    /// A required field is missing or has the wrong type. Nothing was printed.
     #[error("the server's table has no {what}; does it speak meta.k8s.io/v1?")]
     Malformed {
         /// The missing part.
@@ -59,7 +59,7 @@ pub fn render_table(table: &Value, style: TableStyle) -> Result<String, TableErr
 
 /// Adds a column with the labels of each row, as kubectl shows them.
 pub(in crate::cli) fn add_labels(table: &mut Value) {
-    // Later events of a watch have no columns.
+    // Watch events after the first carry no column definitions.
     if let Some(columns) = table["columnDefinitions"].as_array_mut().filter(|columns| !columns.is_empty()) {
         columns.push(json!({"name": "Labels", "type": "string"}));
     }
@@ -73,9 +73,9 @@ pub(in crate::cli) fn add_labels(table: &mut Value) {
     }
 }
 
-/// Aligns lines of cells, with at least three spaces between columns and none after the last.
+/// Aligns rows of cells, with at least three spaces between columns and none after the last.
 ///
-/// A cell shows its first line only, so that no text can pose as another row.
+/// Only the first line of a cell is shown, so that its text cannot spoof another row.
 pub fn align(lines: &[Vec<String>]) -> String {
     let lines: &Vec<Vec<Cow<'_, str>>> =
         &lines.iter().map(|line| line.iter().map(|cell| first_line(cell)).collect()).collect();

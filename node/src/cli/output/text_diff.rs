@@ -1,4 +1,4 @@
-//! Line-by-line differences of two texts, in the unified format.
+//! Line-based diff of two strings, in unified format.
 
 use similar::{Algorithm, DiffTag, capture_diff_slices};
 
@@ -12,7 +12,7 @@ enum Step {
     New(usize),
 }
 
-/// Returns the difference of `old` and `new`, with three lines around each change; empty if they are equal.
+/// Returns a unified diff of `old` and `new` with three lines of context, or an empty string if they are equal.
 pub(in crate::cli) fn unified(old_name: &str, new_name: &str, old: &str, new: &str) -> String {
     let old_lines: Vec<&str> = old.lines().collect();
     let new_lines: Vec<&str> = new.lines().collect();
@@ -63,7 +63,7 @@ fn hunk(out: &mut String, steps: &[Step], start: usize, end: usize, old: &[&str]
     }
 }
 
-/// Returns the steps from one text to the other.
+/// Returns the edit script from `old` to `new`, computed with Myers' algorithm.
 fn steps(old: &[&str], new: &[&str]) -> Vec<Step> {
     let steps = capture_diff_slices(Algorithm::Myers, old, new).into_iter().flat_map(|part| {
         let old = part.old_range();

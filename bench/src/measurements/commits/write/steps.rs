@@ -1,4 +1,4 @@
-//! Times the spans that nodes enter for the steps of a write. A span's time leaves out the spans within it.
+//! Times the `tracing` spans of the steps of a write. A span's time excludes nested spans.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,14 +12,14 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::rig::process::thread_cpu_seconds;
 
-/// Seconds of time and of CPU, by thread and step.
+/// Wall-clock and CPU seconds, by thread and step.
 pub(super) type Spent = Vec<((ThreadId, &'static str), [f64; 2])>;
 
-/// The recorder of this process.
+/// A `tracing` layer that accumulates the time spent in each write step, across all threads.
 #[derive(Clone, Default)]
 pub(super) struct Steps(Arc<Mutex<Spent>>);
 
-/// The steps that a thread is in, the innermost last, and the clocks at its last entry or exit.
+/// A thread's stack of entered spans, and the wall and CPU clocks at its last span entry or exit.
 #[derive(Default)]
 struct Entered {
     steps: Vec<&'static str>,
@@ -31,19 +31,19 @@ thread_local! {
 }
 
 impl Steps {
-    /// Starts to record in all threads.
+    /// Installs the recorder as the global subscriber.
     pub(super) fn record() -> anyhow::Result<Self> {
         let steps = Self::default();
         tracing::subscriber::set_global_default(tracing_subscriber::registry().with(steps.clone()))?;
         Ok(steps)
     }
 
-    /// Returns what was spent since the last call.
+    /// Returns the times accumulated since the last call, and resets them.
     pub(super) fn take(&self) -> Spent {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Books the time since the last call on the thread's innermost step, and then changes its steps.
+    /// Charges the time since the last call to the thread's innermost span, then applies `change` to its span stack.
     fn turn(&self, change: impl FnOnce(&mut Vec<&'static str>)) {
         ENTERED.with_borrow_mut(|entered| {
             let now = (Instant::now(), thread_cpu_seconds());

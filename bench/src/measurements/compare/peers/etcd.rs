@@ -1,6 +1,6 @@
-//! One etcd server, which syncs each write. Its followers are watchers that keep the values in memory.
+//! etcd as a baseline: one server, which fsyncs each write, and watchers that keep the values in memory as followers.
 //!
-//! They have no process and no disk. So etcd does less work here than the other systems.
+//! The watchers have no process or disk of their own, so etcd does less work than the other systems.
 
 mod grpc;
 
@@ -20,9 +20,9 @@ use super::server::{Server, TcpRelay, free_address, once_up};
 use super::system::{Client, Follower, System};
 use crate::rig::workload;
 
-/// The range of all keys.
+/// Key range that covers all documents.
 const KEYS: (&str, &str) = ("documents/", "documents0");
-/// Pause before a watcher connects again.
+/// Delay before a watcher reconnects.
 const AGAIN: Duration = Duration::from_millis(100);
 
 pub(super) struct Etcd {
@@ -31,7 +31,7 @@ pub(super) struct Etcd {
     members: SocketAddr,
     relay: TcpRelay,
     server: Option<Server>,
-    /// What each watcher knows. It outlives a restart of the watcher.
+    /// Each watcher's cache, by follower number. It survives a restart of the watcher.
     known: BTreeMap<usize, Arc<watch::Sender<Known>>>,
 }
 
@@ -83,7 +83,7 @@ impl System for Etcd {
         let known = Arc::clone(self.known.entry(number).or_default());
         let mut watcher = Watcher { known: known.subscribe(), task: JoinSet::new() };
         watcher.task.spawn(async move {
-            // A watcher that cannot go on stays behind, which fails the work.
+            // Retry forever. A watcher that cannot resume stays behind, which fails the workload.
             while follow(address, &known).await.is_err() {
                 tokio::time::sleep(AGAIN).await;
             }
@@ -96,7 +96,7 @@ impl System for Etcd {
     }
 }
 
-/// Lists all keys unless the watcher knows a revision, and then watches from the next one.
+/// Lists all keys unless the cache already has a revision, and then watches from the next revision.
 async fn follow(address: SocketAddr, known: &watch::Sender<Known>) -> anyhow::Result<()> {
     let channel = Channel::open(address).await?;
     let range = || Message::default().bytes(1, KEYS.0.as_bytes()).bytes(2, KEYS.1.as_bytes());
@@ -119,7 +119,7 @@ async fn follow(address: SocketAddr, known: &watch::Sender<Known>) -> anyhow::Re
 }
 
 impl Known {
-    /// Takes a `KeyValue`.
+    /// Applies an encoded etcd `KeyValue` message to the cache.
     fn take(&mut self, pair: &[u8]) {
         self.revision = self.revision.max(number(pair, 3).unwrap_or_default());
         self.values.extend(field(pair, 1).map(<[u8]>::to_vec).zip(value(pair)));

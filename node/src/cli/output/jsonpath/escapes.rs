@@ -1,6 +1,6 @@
-//! Escapes within quoted texts, as Go writes them: `\n`, `\x41`, `\101`, `\u00e9`, `\U0001F600`.
+//! Go-style escape sequences in quoted strings: `\n`, `\x41`, `\101`, `\u00e9`, `\U0001F600`.
 
-/// Decodes the text between two quotes; `None` if an escape is invalid, or if the bytes are no UTF-8.
+/// Decodes the contents of a quoted string. Returns `None` if an escape is invalid or the result is not UTF-8.
 pub(super) fn unescape(text: &str, quote: char) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -37,7 +37,7 @@ pub(super) fn unescape(text: &str, quote: char) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// Takes a number with this many digits from the start of a text.
+/// Consumes `length` digits in `radix` from the start of `rest`, and returns their value.
 fn digits(rest: &mut &str, length: usize, radix: u32) -> Option<u32> {
     let (number, behind) = rest.split_at_checked(length)?;
     *rest = behind;

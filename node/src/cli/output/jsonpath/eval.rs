@@ -1,4 +1,4 @@
-//! Evaluates expressions. It copies no value before it prints.
+//! Evaluates JSONPath expressions by reference, without copying values until they are printed.
 
 use std::cmp::Ordering;
 
@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::{Comparison, Filter, Node, Step, text_of};
 
-/// Most values that one expression may reach. The limit stops chains such as `..*`.
+/// Maximum number of values that one expression may match, which bounds chains such as `..*`.
 const REACHED_MAX: usize = 1_000_000;
 
-/// The reason why an expression failed. Nothing was printed.
+/// Error evaluating a JSONPath expression. Nothing was printed.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum EvalError {
     /// An index is outside its list.
@@ -25,22 +25,22 @@ pub enum EvalError {
     Backwards {
         /// The first index, counted from the start of the list.
         start: usize,
-        /// The index behind the last one, counted from the start of the list.
+        /// The exclusive end index, counted from the start of the list.
         end: usize,
     },
-    /// An index or a filter is applied to a value that is no list.
+    /// An index or a filter is applied to a value that is not a list.
     #[error("jsonpath: an index or a filter needs a list, this is {found}")]
     NotAList {
         /// The type of the value.
         found: &'static str,
     },
-    /// One side of a comparison reaches several values.
+    /// One side of a comparison matches several values.
     #[error("jsonpath: a filter compares single values, and this path reaches {count}")]
     Several {
         /// The number of values.
         count: usize,
     },
-    /// The two sides of a comparison have no common order.
+    /// The two sides of a comparison have incomparable types.
     #[error("jsonpath: a filter cannot compare {left} with {right}")]
     Incomparable {
         /// The type of the left value.
@@ -48,7 +48,7 @@ pub enum EvalError {
         /// The type of the right value.
         right: &'static str,
     },
-    /// The expression reaches more than a million values.
+    /// The expression matches more than a million values.
     #[error("jsonpath: the expression reaches more than {REACHED_MAX} values; narrow it down")]
     TooMuch,
 }
@@ -75,7 +75,7 @@ pub(super) fn find<'a>(steps: &'a [Step], here: &'a Value) -> Result<Vec<&'a Val
     steps.iter().try_fold(vec![here], |reached, step| walk(step, &reached))
 }
 
-/// Returns what a step reaches from all values that the steps before it have reached.
+/// Applies one step to all values matched by the preceding steps.
 fn walk<'a>(step: &'a Step, reached: &[&'a Value]) -> Result<Vec<&'a Value>, EvalError> {
     let mut next = Vec::new();
     match step {
@@ -138,7 +138,7 @@ fn quoted_key<'a>(value: &'a Value, key: &str) -> Option<&'a Value> {
     value.get(key).or_else(|| key.split('.').try_fold(value, |value, part| value.get(part)))
 }
 
-/// Reaches a value and everything within it, except empty values, numbers, truth values and nulls.
+/// Recursive descent (`..`): collects a value and its descendants, except empty values, numbers, booleans and nulls.
 fn descend<'a>(value: &'a Value, next: &mut Vec<&'a Value>) -> Result<(), EvalError> {
     let mut waiting = vec![value];
     while let Some(value) = waiting.pop() {
@@ -176,7 +176,7 @@ fn slice(items: &[Value], start: i64, end: Option<i64>) -> Result<&[Value], Eval
     items.get(from..to).ok_or(EvalError::Backwards { start: from, end: to })
 }
 
-/// Counts an index from the start of a list. A negative one counts from the end, and may lie before the start.
+/// Converts an index into an offset; a negative index counts from the end. Returns `None` if that is before the start.
 fn position(index: i64, length: usize) -> Option<usize> {
     let from_end = || length.checked_sub(usize::try_from(index.unsigned_abs()).ok()?);
     usize::try_from(index).ok().or_else(from_end)
@@ -193,11 +193,11 @@ fn type_of(value: &Value) -> &'static str {
         Value::Object(_) => "an object",
         Value::String(_) => "text",
         Value::Number(_) => "a number",
-        Value::Bool(_) => "a truth value",
+        Value::Bool(_) => "a boolean",
     }
 }
 
-/// Returns whether a filter selects an item. A comparison with a missing field selects nothing, also with `!=`.
+/// Returns whether a filter selects an item. A comparison with a missing field is false, even with `!=`.
 fn matches(filter: &Filter, item: &Value) -> Result<bool, EvalError> {
     let left = find(&filter.left, item);
     let Some((comparison, right)) = &filter.compare else {
@@ -229,7 +229,7 @@ fn holds(comparison: Comparison, left: &Value, right: &Value) -> Result<bool, Ev
             (Some(left), Some(right)) => left.cmp(&right),
             _ => left.as_f64().partial_cmp(&right.as_f64()).ok_or(incomparable)?,
         },
-        // Truth values have no order.
+        // Booleans support only equality.
         (Value::Bool(left), Value::Bool(right))
             if matches!(comparison, Comparison::Equal | Comparison::NotEqual) =>
         {

@@ -1,19 +1,19 @@
-//! Parses templates and paths. Every error names the position of the wrong character.
+//! Parses JSONPath templates and paths. Every syntax error reports the position of the offending character.
 
 use serde_json::{Number, Value};
 
 use super::escapes::unescape;
 use super::{Comparison, EXPRESSION_BYTES_MAX, Filter, Node, Step};
 
-/// The reason why an expression is invalid. `at` counts characters from 1.
+/// Syntax error in a JSONPath expression. Positions are 1-based character offsets.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum ParseError {
-    /// The expression has the wrong character or word.
+    /// An unexpected character or word was found.
     #[error("jsonpath, character {at}: expected {expected}, found {found}")]
     Expected {
-        /// The position.
+        /// 1-based character position of the error.
         at: usize,
-        /// The valid forms.
+        /// Description of what would be valid here.
         expected: &'static str,
         /// The text found there.
         found: String,
@@ -21,29 +21,29 @@ pub enum ParseError {
     /// `{range}` and `{end}` do not pair up.
     #[error("jsonpath, character {at}: {why}")]
     Range {
-        /// The position.
+        /// 1-based character position of the unmatched action.
         at: usize,
-        /// The marker without a partner.
+        /// Message naming the unmatched `{range}` or `{end}`.
         why: &'static str,
     },
-    /// The expression is too long, or nests too deep.
+    /// The expression is too long or too deeply nested.
     #[error("jsonpath: more than {max} {what}")]
     TooMuch {
-        /// The exceeded quantity.
+        /// What exceeded the limit, such as "bytes" or "nested ranges".
         what: &'static str,
         /// The limit.
         max: usize,
     },
 }
 
-/// Deepest nesting of ranges and filters.
+/// Maximum nesting depth of ranges and filters.
 const NESTING_MAX: usize = 16;
 /// Characters that end a key within a filter.
 const FILTER_SIGNS: &str = "!<>=)";
 
 pub(super) fn template(text: &str) -> Result<Vec<Node>, ParseError> {
     let mut cursor = Cursor::new(text)?;
-    // The lowest level is the template. Each open range adds a level.
+    // A stack whose bottom is the template itself. Each open range pushes a level.
     let mut levels: Vec<(usize, Vec<Step>, Vec<Node>)> = vec![(0, Vec::new(), Vec::new())];
     while !cursor.at_end() {
         let literal = cursor.take_while(|c| c != '{');
@@ -115,7 +115,7 @@ fn path(cursor: &mut Cursor, nesting: usize) -> Result<Vec<Step>, ParseError> {
     loop {
         cursor.skip_spaces();
         match cursor.peek() {
-            // Both are the current item, wherever they stand.
+            // Both refer to the current item, wherever they appear.
             Some('$' | '@') => cursor.skip(),
             Some('.') => {
                 cursor.skip();
@@ -204,7 +204,7 @@ fn filter(cursor: &mut Cursor, nesting: usize) -> Result<Step, ParseError> {
         return Err(ParseError::TooMuch { what: "nested filters", max: NESTING_MAX });
     }
     if !cursor.eat('(') {
-        return Err(cursor.expected("( behind ?"));
+        return Err(cursor.expected("( after ?"));
     }
     let left = path(cursor, nesting + 1)?;
     let compare = match cursor.comparison() {
@@ -264,7 +264,7 @@ impl Cursor {
         self.next += 1;
     }
 
-    /// Takes a word if it stands here and ends here.
+    /// Consumes `word` if it is next in the input as a whole word, and returns whether it was.
     fn eat_word(&mut self, word: &str) -> bool {
         let behind = self.next + word.len();
         let is_here = self.chars[self.next..].iter().copied().take(word.len()).eq(word.chars());
@@ -273,13 +273,13 @@ impl Cursor {
         found
     }
 
-    /// Reads a key after a dot. A backslash keeps the next character, so `a\.b` is the key `a.b`.
+    /// Reads a key after a dot. A backslash escapes the next character, so `a\.b` is the key `a.b`.
     fn key(&mut self, ends: &str) -> Result<String, ParseError> {
         let mut key = String::new();
         while let Some(c) = self.peek() {
             if c == '\\' {
                 self.next += 1;
-                key.push(self.peek().ok_or_else(|| self.expected("a character behind the backslash"))?);
+                key.push(self.peek().ok_or_else(|| self.expected("a character after the backslash"))?);
             } else if ends_key(c) || ends.contains(c) {
                 break;
             } else {
@@ -300,7 +300,7 @@ impl Cursor {
         })
     }
 
-    /// Reads a quoted key. A backslash keeps the next character.
+    /// Reads a quoted key. A backslash escapes the next character.
     fn quoted_key(&mut self) -> Result<String, ParseError> {
         let (text, _) = self.quoted()?;
         let mut is_escaped = false;
@@ -311,7 +311,7 @@ impl Cursor {
         Ok(text.chars().filter(is_kept).collect())
     }
 
-    /// Returns the text between two quotes as written, and the quote.
+    /// Reads a quoted string. Returns its raw contents and the quote character.
     fn quoted(&mut self) -> Result<(String, char), ParseError> {
         let Some(quote @ ('"' | '\'')) = self.peek() else {
             return Err(self.expected("a quoted text"));

@@ -1,6 +1,6 @@
-//! Quantities of Kubernetes: `500m`, `1.5Gi`, `2e3`.
+//! Parses Kubernetes resource quantities such as `500m`, `1.5Gi` and `2e3`.
 
-/// Returns a quantity in billionths, rounded up as in Kubernetes; `None` if the text is no quantity.
+/// Parses a quantity into billionths, rounded up as in Kubernetes. Returns `None` if the string is not a quantity.
 pub(super) fn billionths(text: &str) -> Option<i128> {
     let (is_negative, number) = match text.strip_prefix('-') {
         Some(number) => (true, number),
@@ -13,7 +13,7 @@ pub(super) fn billionths(text: &str) -> Option<i128> {
         return None;
     }
     let (factor, exponent) = scale(suffix)?;
-    // Numbers beyond this range are equal to the largest one.
+    // Values beyond the range of `i128` saturate.
     let digits = format!("{whole}{fraction}").parse::<i128>().unwrap_or(i128::MAX).saturating_mul(factor);
     let exponent = exponent.saturating_add(9).saturating_sub(i64::try_from(fraction.len()).ok()?);
     let power = u32::try_from(exponent.unsigned_abs()).ok().and_then(|power| 10i128.checked_pow(power));
@@ -32,7 +32,7 @@ pub(super) fn billionths(text: &str) -> Option<i128> {
     Some(if is_negative { -amount } else { amount })
 }
 
-/// Returns the factor and the power of ten that a suffix stands for.
+/// Returns the binary factor and the decimal exponent that a suffix denotes.
 fn scale(suffix: &str) -> Option<(i128, i64)> {
     let binary = |power: u32| Some((1i128 << (10 * power), 0));
     let decimal = |exponent| Some((1, exponent));

@@ -1,6 +1,6 @@
-//! The part of gRPC and of Protocol Buffers that three calls of etcd need. Fields have the numbers of its `rpc.proto`.
+//! A minimal gRPC and Protocol Buffers client for three etcd calls. Field numbers follow etcd's `rpc.proto`.
 //!
-//! All calls share one HTTP/2 connection, as with etcd's own client.
+//! All calls share one HTTP/2 connection, as in etcd's own client.
 
 use std::net::SocketAddr;
 
@@ -12,26 +12,26 @@ use hyper::body::Bytes;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// Bytes that the server may send ahead.
+/// HTTP/2 flow-control window, in bytes.
 const WINDOW_BYTES: u32 = 16 << 20;
-/// Bytes before each message: a flag for compression, and the length.
+/// Length of the gRPC message prefix: a compression flag and a 32-bit length.
 const HEAD_BYTES: usize = 5;
-/// Wire types.
+/// Protocol Buffers wire types.
 const VARINT: u64 = 0;
 const DELIMITED: u64 = 2;
 
-/// A connection to a server, until it is dropped.
+/// A gRPC connection to an etcd server, closed on drop.
 pub(in super::super) struct Channel {
     address: SocketAddr,
     requests: SendRequest<Bytes>,
     _task: JoinSet<Result<(), h2::Error>>,
 }
 
-/// The answers to a call.
+/// The stream of response messages of one gRPC call.
 pub(super) struct Answers {
     body: RecvStream,
     buffer: Vec<u8>,
-    /// A watch lasts while its request is open.
+    /// Keeps the request stream open, because closing it would end a watch.
     _request: SendStream<Bytes>,
 }
 
@@ -47,7 +47,7 @@ impl Channel {
         Ok(Self { address, requests, _task: task })
     }
 
-    /// Makes a call with one answer.
+    /// Makes a unary call and returns its response message.
     pub(super) async fn call(&self, method: &str, message: Message) -> anyhow::Result<Vec<u8>> {
         let mut answers = self.send(method, message, true).await?;
         let answer = answers.next().await?;
@@ -60,7 +60,7 @@ impl Channel {
         Ok(answer)
     }
 
-    /// Makes a call with answers without end.
+    /// Makes a streaming call and returns its unbounded stream of responses.
     pub(super) async fn stream(&self, method: &str, message: Message) -> anyhow::Result<Answers> {
         self.send(method, message, false).await
     }
@@ -85,14 +85,14 @@ impl Answers {
                     return Ok(message);
                 }
             }
-            let bytes = self.body.data().await.context("the call ended without an answer")??;
+            let bytes = self.body.data().await.context("the call ended without a response")??;
             self.body.flow_control().release_capacity(bytes.len())?;
             self.buffer.extend_from_slice(&bytes);
         }
     }
 }
 
-/// An encoded message.
+/// An encoded Protocol Buffers message, built field by field.
 #[derive(Default)]
 pub(super) struct Message(pub(super) Vec<u8>);
 
@@ -117,22 +117,22 @@ impl Message {
     }
 }
 
-/// Returns the texts or messages in a repeated field.
+/// Returns the strings or nested messages in a repeated field.
 pub(super) fn fields(message: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
     all(message).filter(move |(tag, ..)| *tag == wanted << 3 | DELIMITED).map(|(.., bytes)| bytes)
 }
 
-/// Returns the text or message in a field.
+/// Returns the string or nested message in a field.
 pub(super) fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
     fields(message, wanted).next()
 }
 
-/// Returns the number in a field. A field with 0 is absent.
+/// Returns the value of a varint field. A field whose value is 0 is not encoded, and yields `None`.
 pub(super) fn number(message: &[u8], wanted: u64) -> Option<u64> {
     all(message).find(|(tag, ..)| *tag == wanted << 3 | VARINT).map(|(_, number, _)| number)
 }
 
-/// Returns the tag of each field, with its number or length, and its bytes.
+/// Iterates over a message's fields as (tag, varint value or length, payload).
 fn all(mut rest: &[u8]) -> impl Iterator<Item = (u64, u64, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, number) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
