@@ -1,12 +1,11 @@
-//! Maintenance of the store, which the owner does every second in small steps.
+//! Background maintenance of the store, which the writer thread runs in small steps once per second.
 //!
-//! - Scrubbing reads the log back a little at a time, so that each scope is read regularly. It finds losses
-//!   of the disk before the data is needed.
-//! - Repair asks peers for missing events, one after the other, until one has them.
-//! - Re-execution updates documents after a revocation or a fork has changed the effect of their events. It
-//!   takes at most half of the owner's time.
-//! - Settling moves the tail of the log to its scopes' runs. An idle node settles a long tail at once. It
-//!   settles a short one a few times a day, to spare the flash of edges.
+//! - Scrubbing re-reads the log incrementally, so that data lost on disk is detected before it is needed.
+//! - Repair requests missing events from one peer after another until one has them.
+//! - Replay rebuilds documents after a revocation or a fork has changed which of their events are valid. It uses at
+//!   most half of the writer thread's time.
+//! - Flushing moves events from the shared log to per-scope segments. An idle node flushes a long shared log
+//!   immediately, but a short one only a few times a day, to limit flash wear at edges.
 
 pub(crate) mod compaction;
 pub(crate) mod content;
@@ -30,21 +29,21 @@ use super::Runtime;
 use super::owner::Node;
 use super::status::refusals;
 
-/// Interval at which the owner does maintenance.
+/// Interval between two maintenance rounds on the writer thread.
 const BEAT: Duration = Duration::from_secs(1);
-/// Shortest time between two steps of scrubbing; the longest follows.
+/// Minimum interval between two scrub steps; [`STEP_MAX`] is the maximum.
 const STEP_MIN: Duration = Duration::from_secs(1);
 const STEP_MAX: Duration = Duration::from_secs(10);
-/// Approximate number of events in one step.
+/// Approximate number of events that one scrub step reads.
 const EVENTS_PER_STEP: u64 = 200;
-/// Time for a peer's answer, after which another peer is asked.
+/// Timeout of a repair request, after which the next peer is asked.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 /// Time without a commit after which the node counts as idle.
 const IDLE: Duration = Duration::from_secs(5);
-/// Interval at which even a short tail is settled.
+/// Interval at which the shared log is flushed to segments even if it is short.
 const SETTLE_AGAIN: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// Maximum number of damaged records in a condition.
+/// Maximum number of damaged records or lost ranges that a condition's message lists.
 const NAMED_MAX: usize = 5;
 
 /// Maintains the store for as long as the node runs.
@@ -64,8 +63,8 @@ pub(crate) async fn keep(runtime: Runtime) {
     }
 }
 
-/// Waits for the next second, and re-executes outdated documents meanwhile. After each step, other work gets
-/// as much time.
+/// Waits until the next maintenance round, meanwhile replaying outdated documents in at most half of the writer
+/// thread's time.
 async fn rest(runtime: &Runtime, mut has_outdated: bool) -> Result<(), Stopped> {
     let ends_at = Instant::now() + BEAT;
     while has_outdated && Instant::now() < ends_at {
@@ -155,7 +154,7 @@ fn catching_up(node: &Node) -> Option<Value> {
     })
 }
 
-/// Returns a condition that lists may show void values, while documents wait for re-execution.
+/// Returns the `ExecutingAnew` condition while documents await replay, during which lists may show invalidated values.
 fn outdated(node: &Node) -> Option<Value> {
     let documents = node.replica.outdated();
     (documents > 0).then(|| {
@@ -170,7 +169,8 @@ fn outdated(node: &Node) -> Option<Value> {
     })
 }
 
-/// Returns a condition with the lost events by place, and the number of events that depend on them.
+/// Returns the `EventsLost` condition, with the lost sequence ranges and the number of quarantined events that depend
+/// on them.
 fn lost(node: &Node) -> Option<Value> {
     let lost = node.replica.lost();
     let aside = node.replica.set_aside();

@@ -9,14 +9,14 @@ use driftless_core::store::StoreEngine;
 
 pub use driftless_sync::quic::PING_EVERY;
 
-/// UDP port of QUIC.
+/// Default UDP port for QUIC.
 pub const QUIC_PORT: u16 = 7420;
-/// TCP port of the API, on loopback.
+/// Default TCP port of the API, which listens on loopback by default.
 pub const API_PORT: u16 = 7421;
-/// Default time within which the whole store is read back.
+/// Default period within which the scrub reads the whole store.
 pub const SCRUB_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Region of a hub that creates a fleet and is given none.
+/// Default region of a hub that creates a fleet.
 pub(crate) const DEFAULT_REGION: &str = "default";
 
 /// Options of a hub.
@@ -24,8 +24,7 @@ pub(crate) const DEFAULT_REGION: &str = "default";
 pub struct HubOptions {
     /// Directory for identity and store; created at the first start.
     pub data_dir: PathBuf,
-    /// Store engine for a new store. An existing store must use it; without this option, it may use any
-    /// engine.
+    /// Storage engine for a new store. If set, an existing store must already use it.
     pub store: Option<StoreEngine>,
     /// Name of the hub, for the first start; the default is the host's name.
     pub name: Option<String>,
@@ -33,21 +32,21 @@ pub struct HubOptions {
     pub region: String,
     /// Address for QUIC; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Addresses (`host:port`) by which others reach the hub. The default is the addresses that an earlier start
-    /// was given, or else the listening address. The single entry `auto` returns to the listening address.
+    /// Addresses (`host:port`) at which other nodes dial the hub. Defaults to those given to an earlier start, or else
+    /// the listening address. The single entry `auto` resets to the listening address.
     pub advertise: Vec<String>,
     /// Address of the API; port 0 takes a free one.
     pub api: SocketAddr,
     /// A join token, for the first start. Without one, the hub creates a fleet.
     pub join: Option<String>,
-    /// Maximum average number of bytes a second that are sent to one peer. By default, the link is the limit.
+    /// Limit on the average bytes per second sent to each peer; unlimited by default.
     pub rate_limit: Option<NonZeroU64>,
-    /// Time of silence after which a link is pinged. A ping reveals a peer that was killed and restarted. A
-    /// peer that is gone is noticed after two pings, and after at least ten seconds.
+    /// Idle time after which a link is pinged. A ping detects a peer that was killed and restarted. A dead peer is
+    /// detected after two pings, but no sooner than ten seconds.
     pub ping_every: Duration,
-    /// Time within which the whole store is read back, and compared with its expected content.
+    /// Period within which the scrub reads and verifies the whole store.
     pub scrub_within: Duration,
-    /// Stops the node when standard input ends, as the demo needs it for its child processes.
+    /// Whether the node stops when standard input is closed; used by the demo for its child processes.
     pub exit_with_stdin: bool,
 }
 
@@ -76,8 +75,7 @@ impl HubOptions {
 pub struct EdgeOptions {
     /// Directory for identity and store; created at the first start.
     pub data_dir: PathBuf,
-    /// Store engine for a new store. An existing store must use it; without this option, it may use any
-    /// engine.
+    /// Storage engine for a new store. If set, an existing store must already use it.
     pub store: Option<StoreEngine>,
     /// Name of the site, for the first start; the default is that of the token.
     pub site: Option<String>,
@@ -97,25 +95,26 @@ pub struct EdgeOptions {
     pub render: Option<PathBuf>,
     /// Command to run after the configuration changed.
     pub on_change: Option<String>,
-    /// Time limit of that command.
+    /// Timeout of the `on_change` command.
     pub on_change_timeout: Duration,
     /// Command that prints the site's machines.
     pub inventory_command: Option<String>,
     /// Interval of the inventory command.
     pub inventory_every: Duration,
-    /// Maximum average number of bytes a second that are sent to one peer. By default, the link is the limit.
+    /// Limit on the average bytes per second sent to each peer; unlimited by default.
     pub rate_limit: Option<NonZeroU64>,
-    /// Time of silence after which a link is pinged. A ping reveals a peer that was killed and restarted. A
-    /// peer that is gone is noticed after two pings, and after at least ten seconds.
+    /// Idle time after which a link is pinged. A ping detects a peer that was killed and restarted. A dead peer is
+    /// detected after two pings, but no sooner than ten seconds.
     pub ping_every: Duration,
-    /// Time within which the whole store is read back, and compared with its expected content.
+    /// Period within which the scrub reads and verifies the whole store.
     pub scrub_within: Duration,
-    /// Stops the node when standard input ends, as the demo needs it for its child processes.
+    /// Whether the node stops when standard input is closed; used by the demo for its child processes.
     pub exit_with_stdin: bool,
 }
 
 impl EdgeOptions {
-    /// Returns options with the default API port. The edge then only serves its configuration.
+    /// Returns the default options: the edge serves its configuration on the default API port, renders no files and
+    /// runs no commands.
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
         Self {
             data_dir: data_dir.into(),

@@ -1,8 +1,8 @@
-//! State of the owner's thread: the replica, the sync engine, and the queues to peers.
+//! State owned by the writer thread: the replica, the sync engine, and the outgoing queues to peers.
 //!
-//! All changes of state run here, one at a time. After each batch, the owner commits with one flush. Then it
-//! tells the engine the new durable position, sends frames, and wakes waiting tasks. This thread never waits
-//! for the network, and reads no files.
+//! All state changes run on this thread, one at a time. After each batch it commits with one fsync (group commit), then
+//! gives the engine the new durable position, sends frames, and wakes waiting tasks. The thread never waits for the
+//! network, and reads no files outside the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -32,16 +32,16 @@ use super::entries::Entries;
 use super::maintenance::disk_room::Room;
 use super::maintenance::schedule::{Due, Rewrites, Upkeep};
 
-/// The replica, the engine, and the queues to peers.
+/// The state of a hub or edge that its writer thread owns: replica, sync engine, and outgoing queues to peers.
 pub struct Node {
-    /// The replica.
+    /// The node's replica of the event log and its documents.
     pub replica: Held,
-    /// The engine.
+    /// The sans-IO state machine of the replication protocol.
     pub engine: Engine,
     started: Instant,
     links: BTreeMap<SessionId, Link>,
     next_session: u64,
-    /// Tasks that wait for answers of hubs. The entries are dropped when the session ends.
+    /// Response channels of pending queries to hubs, by session and query number. Dropped when the session ends.
     asked: BTreeMap<(SessionId, u64), oneshot::Sender<Answer>>,
     outputs: Vec<Output>,
     /// First error of the store, which the next commit returns.
@@ -49,19 +49,19 @@ pub struct Node {
     positions: watch::Sender<u64>,
     deadline: watch::Sender<Option<Instant>>,
     credentials: watch::Sender<Arc<Credentials>>,
-    /// Version of the authority from which the credentials were derived.
+    /// Version of the replica's authority state from which `credentials` was derived.
     credentials_of: u64,
     upkeep: Upkeep,
-    /// Scope in which a site's node has to close its old boots. Once per start is enough.
+    /// Scope in which an edge has yet to fence its old writer epochs. This is needed once per start.
     closing: Option<Scope>,
     room: Room,
-    /// Scopes that this node wants, apart from entries.
+    /// Scopes that this node subscribes to, excluding entries.
     interest: Interest,
-    /// Whether the applier has set the interest in this run.
+    /// Whether the applier has set the interest since the node started.
     has_site_interest: bool,
-    /// Further scopes that the engine needs in order to confirm a state.
+    /// Additional scopes that the engine needs in order to confirm a complete state.
     required: BTreeSet<Scope>,
-    /// The replica's number of confirmations at the last commit.
+    /// The replica's count of confirmations of provisional events, as of the last commit.
     confirmations: u64,
     pub(crate) entries: Entries,
     /// Whether this is a hub whose own key was revoked.
@@ -69,18 +69,18 @@ pub struct Node {
     pub(crate) rewrites: Rewrites,
 }
 
-/// Connection to one peer.
+/// The writer thread's end of a connection to one peer.
 struct Link {
     queue: mpsc::Sender<Outgoing>,
     /// The peer's key, and the key that signed its certificate.
     certified: Option<(Author, Author)>,
-    /// Time at which the peer was last heard, if the transport reports it.
+    /// The transport's record of when the peer was last seen, if it keeps one.
     pulse: Option<Arc<Pulse>>,
 }
 
 impl Node {
-    /// Makes a node from a replica. `dir` is the directory of its store, if it is on disk. The node reads the
-    /// whole log back once in `scrub_within`.
+    /// Creates the node state around a replica. `dir` is the store's directory, if it is on disk, and `scrub_within`
+    /// the period of a full scrub.
     #[expect(clippy::disallowed_methods, reason = "shell: the engine's time starts with the node")]
     pub fn new(replica: Held, config: EngineConfig, scrub_within: Duration, dir: Option<PathBuf>) -> Self {
         let positions = watch::Sender::new(replica.position());
@@ -135,7 +135,7 @@ impl Node {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Opens a session with an authenticated peer. Its frames go through `link`.
+    /// Opens a session with an authenticated peer, whose outgoing frames are sent to `link`.
     pub fn connected(&mut self, peer: PeerInfo, link: mpsc::Sender<Outgoing>) -> SessionId {
         let session = SessionId(self.next_session);
         self.next_session += 1;
@@ -170,13 +170,13 @@ impl Node {
         Ok(session)
     }
 
-    /// Returns how long the peer of a session has not been heard, in milliseconds.
+    /// Returns the milliseconds since the peer of a session was last seen, or 0 if that is unknown.
     pub(crate) fn silent_ms(&self, session: SessionId) -> u64 {
         let pulse = self.links.get(&session).and_then(|link| link.pulse.as_ref());
         pulse.map_or(0, |pulse| u64::try_from(pulse.silent().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Takes frames of a session. Returns false if the session is over.
+    /// Passes frames received on a session to the engine. Returns `false` if the session has ended.
     pub fn frames(&mut self, session: SessionId, frames: Vec<Vec<u8>>) -> bool {
         for bytes in frames {
             self.handle(Input::Frame { session, bytes });
@@ -190,7 +190,7 @@ impl Node {
         self.handle(Input::Closed { session, reason, silent_ms });
     }
 
-    /// Ends a session because the site has another uplink now.
+    /// Closes a session because the site's uplink has moved to another hub or node.
     pub fn end_moved(&mut self, session: SessionId) {
         self.engine.end_moved(session, &mut self.outputs);
     }
@@ -224,23 +224,23 @@ impl Node {
         &self.room
     }
 
-    /// Checks the free disk space before a write, unless the look of the last second found plenty.
+    /// Checks the free disk space before a write, unless the last periodic check found plenty.
     pub(crate) fn look_at_room_if_near(&mut self) {
         if !self.room.is_plenty() {
             self.look_at_room();
         }
     }
 
-    /// Checks the free disk space. If it is too little, the replica takes no writes, and all sessions end.
+    /// Checks the free disk space. Below the reserve, makes the replica read-only and closes all sessions.
     pub(crate) fn look_at_room(&mut self) {
         let was_short = self.replica.no_room().is_some();
         let no_room = self.room.look(was_short);
         match (&no_room, was_short) {
             (Some(no_room), false) => {
-                tracing::error!(%no_room, "the node takes no writes until there is room");
+                tracing::error!(%no_room, "the node refuses writes until disk space is freed");
                 self.engine.end_without_room(&mut self.outputs);
             }
-            (None, true) => tracing::warn!("there is room on the disk again; the node takes writes"),
+            (None, true) => tracing::warn!("there is room on the disk again; the node accepts writes"),
             _ => {}
         }
         self.replica.set_no_room(no_room);
@@ -251,7 +251,7 @@ impl Node {
     pub(crate) fn keep_up(&mut self) {
         self.look_at_key();
         self.look_at_room();
-        // If the disk is short of room, this step frees the space that it has taken.
+        // Runs even when the disk is full, because an aborted rewrite frees the space that it has taken.
         self.rewrite_if_due();
         if self.replica.no_room().is_some() {
             return;
@@ -279,8 +279,8 @@ impl Node {
         }
     }
 
-    /// Closes old boots of a site's node if there are many. The node first has to hold all of its events that
-    /// a hub holds.
+    /// Fences an edge's old writer epochs if there are many. Waits until the edge has all of its own events that a hub
+    /// has.
     fn close_boots(&mut self) {
         let Some(scope) = self.closing.clone() else { return };
         if !self.engine.has_all_of(&scope, &self.replica) {
@@ -291,14 +291,14 @@ impl Node {
             Ok(false) => {}
             Err(WriteError::Store(error)) => self.note(Err(error)),
             Err(error) => {
-                tracing::warn!(%error, "this node retires no more old boots before its next start")
+                tracing::warn!(%error, "cannot fence old writer epochs; retrying at the next start")
             }
         }
         self.closing = None;
     }
 
-    /// Evicts catalog scopes that a catch-up fetched in part before a restart, and that the site turned out not to need.
-    /// No source would ever confirm them.
+    /// Evicts catalog scopes that were partly fetched before a restart and that the site no longer needs, since no peer
+    /// would ever confirm their provisional events.
     fn evict_unwanted_provisional(&mut self) {
         let provisional = self.replica.provisional_boundary();
         let is_unwanted = |scope: &Scope| !self.interest.contains(scope) && !self.required.contains(scope);
@@ -309,7 +309,7 @@ impl Node {
         }
     }
 
-    /// Re-executes some outdated documents, if the disk has room. Returns false if none is left.
+    /// Replays a batch of outdated documents. Returns `false` if none is left or the disk is full.
     pub(crate) fn execute_outdated(&mut self) -> bool {
         if self.replica.no_room().is_some() {
             return false;
@@ -332,20 +332,21 @@ impl Node {
         Ok(())
     }
 
-    /// Changes the scopes that this node wants to hold.
+    /// Sets the scopes that this node subscribes to.
     pub fn set_interest(&mut self, interest: Interest) {
         (self.interest, self.has_site_interest) = (interest, true);
         self.settle_interest();
     }
 
-    /// Takes note that a program keeps entries. Returns false if this node has yet to hear that it is enrolled.
+    /// Subscribes to the site's entries on behalf of an application. Returns `false` if the node has not received its
+    /// enrolment yet.
     pub(crate) fn ask_for_entries(&mut self) -> bool {
         self.entries.ask();
         self.settle_interest();
         self.replica.authority().is_enrolled(&self.replica.author())
     }
 
-    /// Reads again whether all hubs know entries.
+    /// Re-checks whether all hubs support entries, and updates the interest if that has changed.
     fn look_at_hubs(&mut self) {
         match self.entries.look(&self.replica) {
             Ok(true) => self.settle_interest(),
@@ -374,8 +375,8 @@ impl Node {
         self.engine.cut(target, until, &mut self.outputs);
     }
 
-    /// Sends a question to the hub of a session. Returns `None` if it cannot be asked now. The receiver fails
-    /// if the session ends before the answer.
+    /// Sends a query to the hub of a session. Returns `None` if it cannot be sent now. The receiver fails if the
+    /// session ends before the response.
     pub fn inquire(&mut self, session: SessionId, question: Question) -> Option<oneshot::Receiver<Answer>> {
         let number = self.engine.inquire(session, question, &mut self.outputs)?;
         let (answered, pending) = oneshot::channel();
@@ -397,7 +398,7 @@ impl Node {
         }
     }
 
-    /// Stores the first error of the store. The next commit returns it, which ends the node.
+    /// Records the first store error. The next commit returns it, which stops the node.
     pub(crate) fn note(&mut self, outcome: Result<(), StoreError>) {
         if let Err(error) = outcome {
             self.failure.get_or_insert(error);
@@ -432,7 +433,7 @@ impl Node {
                 }
                 Output::Condition(condition) => log_condition(&condition),
                 Output::Answered { session, number, answer } => {
-                    // The asking task may have ended.
+                    // The requesting task may have been cancelled.
                     let _ = self.asked.remove(&(session, number)).map(|asked| asked.send(answer));
                 }
             }
@@ -459,8 +460,7 @@ impl Commit for Node {
             return Err(failure);
         }
         let committed = self.replica.commit()?;
-        // The knowledge about keys changes with the fleet's documents, and when sites are decommissioned or
-        // created.
+        // Credentials depend on the fleet's documents, and on sites being decommissioned or created.
         let authority_version = self.replica.authority().version();
         if committed.scopes.contains(&Scope::fleet()) || authority_version != self.credentials_of {
             self.credentials_of = authority_version;
@@ -526,7 +526,7 @@ impl Home for Node {
     }
 }
 
-/// Returns the reason that a revoked hub gives its peers.
+/// Returns the close reason that a revoked hub sends to its peers.
 fn outcast() -> Reason {
     Reason::Peer("this hub's own key was revoked: use another hub".to_owned())
 }

@@ -1,4 +1,4 @@
-//! A daemon as a process: the line `ready`, messages to systemd, signals, and standard input.
+//! Running a daemon as a process: the `ready` line, systemd notifications, signals, and exit on end of standard input.
 
 mod notify;
 
@@ -17,7 +17,7 @@ pub async fn run_hub(options: HubOptions) -> Result<(), DaemonError> {
     run_hub_with(options, Extras::default()).await
 }
 
-/// Runs a hub with further options.
+/// Runs a hub like [`run_hub`], with additional options.
 pub async fn run_hub_with(options: HubOptions, extras: Extras) -> Result<(), DaemonError> {
     let exit_with_stdin = options.exit_with_stdin;
     raise_open_files();
@@ -29,7 +29,7 @@ pub async fn run_edge(options: EdgeOptions) -> Result<(), DaemonError> {
     run_edge_with(options, Extras::default()).await
 }
 
-/// Runs an edge with further options.
+/// Runs an edge like [`run_edge`], with additional options.
 pub async fn run_edge_with(options: EdgeOptions, extras: Extras) -> Result<(), DaemonError> {
     let exit_with_stdin = options.exit_with_stdin;
     raise_open_files();
@@ -46,7 +46,7 @@ fn raise_open_files() {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(possible), maximum }) {
-        tracing::warn!(%error, "no more files may be open than the system's soft limit says");
+        tracing::warn!(%error, "cannot raise the soft limit on open files");
     }
 }
 
@@ -71,7 +71,7 @@ async fn serve(daemon: Daemon, exit_with_stdin: bool) -> Result<(), DaemonError>
     }
 }
 
-/// Returns a future that is ready at SIGTERM or SIGINT, or at the end of standard input if that counts.
+/// Returns a future that completes on SIGTERM or SIGINT or, with `exit_with_stdin`, when standard input is closed.
 pub fn until_stopped(exit_with_stdin: bool) -> std::io::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

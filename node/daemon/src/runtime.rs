@@ -1,4 +1,4 @@
-//! Shared state of a daemon's tasks: the owner's handle, the identity, and the sockets' addresses.
+//! State shared by a daemon's tasks: the handle to the writer thread, the identity, and the sockets.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ pub type Active = watch::Receiver<Option<Arc<Value>>>;
 /// Handle of a running node for its tasks. Clones are cheap.
 #[derive(Clone)]
 pub struct Runtime {
-    /// Handle of the replica and the engine.
+    /// Handle to the writer thread, which owns the replica and the sync engine.
     pub owner: Handle<Node>,
     shared: Arc<Shared>,
 }
@@ -61,13 +61,13 @@ pub(crate) struct Shared {
     pub(crate) notices: Notices,
     pub(crate) time: Time,
     pub(crate) renewals: Renewals,
-    /// Bytes on links.
+    /// Counters of bytes sent and received on links.
     pub(crate) traffic: Traffic,
     pub(crate) content: Content,
     pub(crate) blob_links: BlobLinks,
-    /// Lock that a task holds while it reads presence again.
+    /// Lock that serialises on-demand refreshes of the presence snapshot.
     pub(crate) looks: tokio::sync::Mutex<()>,
-    /// Signal that an operator heals links, which are then dialled at once.
+    /// Signal to redial links immediately, for example after an operator has healed them.
     pub(crate) healed: watch::Sender<()>,
     /// Metrics of the store's maintenance, as of its last round.
     pub(crate) metrics: RwLock<Vec<Metric>>,
@@ -85,11 +85,11 @@ impl Runtime {
         Arc::clone(&self.shared.identity.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns the store in which the programs of a site keep entries.
+    /// Returns the embedded store in which a site's applications keep entries.
     ///
-    /// A hub offers that of any site, and an edge that of its own. A node that has just joined waits until a hub has
-    /// told it of its enrolment. All calls for a site return handles to one store, because each further store would add
-    /// a writer to the counters that it changes.
+    /// A hub serves the store of any site, an edge only its own. A node that has just joined waits until it has
+    /// received its enrolment. All calls for one site return handles to the same store, because each further store
+    /// would add a writer to the CRDT counters that it changes.
     pub async fn store(&self, namespace: &str, site: &str) -> Result<Store, Error> {
         let stores = || self.shared.stores.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (namespace.to_owned(), site.to_owned());
@@ -104,7 +104,7 @@ impl Runtime {
         Ok(stores().entry(key).or_insert(store).clone())
     }
 
-    /// Returns the node's blobs, and how much it holds of each release.
+    /// Returns the node's blob store, with the download state of each release.
     pub fn content(&self) -> &Content {
         &self.shared.content
     }

@@ -59,10 +59,10 @@ use fixed_settings::{FixedSettings, StartCheck};
 
 /// Directory of the store within the data directory.
 const STORE_DIR: &str = "store";
-/// Time that a stopping node gives its peers to receive its farewell.
+/// Time that a stopping node gives its peers to receive its close messages.
 const FAREWELL: Duration = Duration::from_millis(500);
-/// Time after which two sessions with one key are reported as a copied node. It counts from the end of a dead
-/// connection's timeout.
+/// Extra time, beyond a dead connection's timeout, after which two sessions with the same key are reported as a cloned
+/// node.
 const TWINS_AFTER: Duration = Duration::from_secs(5);
 
 /// Reason why a node did not start. The data on disk is unchanged, except for the progress of a first start.
@@ -133,7 +133,7 @@ pub enum DaemonError {
     /// The system has no randomness.
     #[error("the system gives no random numbers: {0}")]
     Random(#[from] getrandom::Error),
-    /// The node stopped by itself, or refused one of its settings.
+    /// The node stopped because of an internal failure, or rejected one of its settings.
     #[error("the node stopped: {0}")]
     Stopped(String),
 }
@@ -145,7 +145,7 @@ pub struct Daemon {
     stop: watch::Sender<bool>,
     api: tokio::task::JoinHandle<()>,
     pub(crate) tasks: JoinSet<()>,
-    /// Signal for an edge's applier, which finishes its work when the node stops.
+    /// Shutdown signal for an edge's applier, which first finishes the current attempt.
     applier: Option<watch::Sender<bool>>,
     owner: Owner,
 }
@@ -173,14 +173,14 @@ impl Daemon {
 
     /// Waits until the node ends by itself, which happens only if its store fails.
     pub async fn ended(&self) {
-        // Of the owner's watches, this one wakes least often.
+        // Any watch of the writer thread closes when it exits; this one wakes least often.
         let mut credentials = self.runtime.credentials_watch();
         while credentials.changed().await.is_ok() {}
     }
 
-    /// Answers running requests, says goodbye to peers, and closes the store in an orderly way.
+    /// Shuts down gracefully: completes running requests, closes the sessions with peers, and closes the store.
     ///
-    /// An edge first finishes applying a configuration, with the `--on-change` command.
+    /// An edge first finishes applying a configuration, including its `--on-change` command.
     pub async fn stop(mut self) -> Result<(), DaemonError> {
         if let Some(applier) = &self.applier {
             applier.send_replace(true);
@@ -189,7 +189,7 @@ impl Daemon {
         self.stop.send_replace(true);
         // A panic of the API's task was reported there, and the store is closed in any case.
         let _ = self.api.await;
-        // If the owner has ended, the node has no sessions.
+        // If the writer thread has exited, there are no sessions to close.
         let _ = self.runtime.owner.write_async(Node::stop).await;
         // Peers receive the reason before their connection ends. A peer that does not answer only loses the
         // connection.
@@ -211,7 +211,7 @@ pub async fn start_hub(options: HubOptions) -> Result<Daemon, DaemonError> {
     start_hub_with(options, Extras::default()).await
 }
 
-/// Starts a hub with further options.
+/// Starts a hub like [`start_hub`], with additional options.
 pub async fn start_hub_with(options: HubOptions, extras: Extras) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, None)?;
     let has_store = holds_something(&store)?;
@@ -252,7 +252,7 @@ pub async fn start_edge(options: EdgeOptions) -> Result<Daemon, DaemonError> {
     start_edge_with(options, Extras::default()).await
 }
 
-/// Starts an edge with further options.
+/// Starts an edge like [`start_edge`], with additional options.
 pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Daemon, DaemonError> {
     let store = open_store(&options.data_dir, options.store, options.render.as_deref())?;
     let socket = bind(options.listen)?;
@@ -289,7 +289,7 @@ pub async fn start_edge_with(options: EdgeOptions, extras: Extras) -> Result<Dae
     };
     let mut daemon = start.run(store, socket, options.api, &options.data_dir).await?;
     let runtime = daemon.runtime.clone();
-    // The active configuration is there before the node reports that it is ready, even without network.
+    // Restore the active configuration before reporting readiness, so that it is served even without a network.
     applier.restore(&runtime).await.map_err(|stopping| DaemonError::Stopped(stopping.to_string()))?;
     daemon.tasks.spawn(renewal::keep_certificates(runtime.clone(), options.hubs.clone()));
     daemon.tasks.spawn(renewal::follow_addresses(runtime.clone(), options.hubs.clone()));
@@ -322,8 +322,8 @@ fn is_within(path: &Path, directory: &Path) -> bool {
     path.ancestors().any(|part| real(part) == directory)
 }
 
-/// Loads or makes the identity of a hub. With `has_store`, an earlier store exists, so the hub must not
-/// create a new fleet.
+/// Loads a hub's identity, or creates it by joining or founding a fleet. With `has_store`, the store already has data,
+/// so founding a fleet is refused.
 async fn hub_identity(
     options: &HubOptions,
     fixed: &FixedSettings<'_>,
@@ -381,7 +381,7 @@ async fn edge_identity(
     Ok((joined.await?, StartCheck::First))
 }
 
-/// Parts of a start that differ between the roles.
+/// The startup parameters that differ between a hub and an edge.
 struct Start {
     identity: NodeIdentity,
     kind: PeerKind,
@@ -413,7 +413,7 @@ impl Start {
         let local = PeerInfo { key: self.identity.author(), kind: self.kind, dialled: false };
         let key = &self.identity;
         let config = Config { fleet: key.fleet, key: signing_key(&key.key), boot };
-        // A node of a site writes entries in a boot that it cannot close, as their history stays.
+        // An edge writes entries in a separate writer epoch that is never fenced, because their history is kept.
         let further = match &key.authority {
             Some(authority) => Some((signing_key(authority), new_boot(local.kind.is_hub())?)),
             None if !local.kind.is_hub() => Some((signing_key(&key.key), new_boot(true)?)),
@@ -461,8 +461,7 @@ impl Start {
             let enrolled = handle.write_async(move |node| {
                 let author = Author(node.replica.fleet().0);
                 match admission::put(&mut node.replica, &resource, &by, Some(author)) {
-                    // Without room on the disk, the node still starts, because it already holds its
-                    // enrolment.
+                    // A full disk must not prevent the start, since the hub is already enrolled.
                     Err(WriteError::Store(StoreError::NoRoom(_)))
                         if node.replica.authority().is_enrolled(&key) =>
                     {
@@ -584,7 +583,7 @@ fn signing_key(key: &SecretKey) -> SigningKey {
     key.signing_key().clone()
 }
 
-/// Returns a new boot. Boots of sites' nodes are ordered by time, so that the node can close old ones later.
+/// Generates a new writer epoch. Those of edges are ordered by time, so that old ones can be fenced later.
 pub fn new_boot(is_hub: bool) -> Result<Boot, getrandom::Error> {
     let mut random = [0; 16];
     getrandom::fill(&mut random)?;

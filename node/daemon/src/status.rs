@@ -113,7 +113,7 @@ impl Runtime {
     }
 }
 
-/// Returns another hub, and when this node last heard it.
+/// Returns the status row of another hub, including when it was last seen.
 fn hub_row(presences: &Presences, hub: &KnownHub) -> Value {
     let heard = hub.key.and_then(|key| presences.hub(key));
     let heard_ms = heard.map(|(heard_ms, _)| heard_ms);
@@ -149,7 +149,7 @@ fn why_not_connected(peer: &PeerStatus) -> Option<String> {
     peer.reason.clone().filter(|_| peer.session.is_none())
 }
 
-/// Returns a condition that an edge hears no hub, with the known reason.
+/// Returns the `NoHub` condition, with the last known reason, if the edge's site has no uplink.
 fn no_hub(node: &Node) -> Option<Value> {
     let peers = node.engine.peers();
     let hubs = peers.iter().filter(|peer| peer.peer.kind.is_hub());
@@ -181,8 +181,8 @@ fn conditions(node: &Node, is_hub: bool) -> Vec<Value> {
     told.chain(crate::enrolment::time::condition()).chain(if is_hub { None } else { no_hub(node) }).collect()
 }
 
-/// Returns the forked chains. They are facts of the log, so every node reports them for as long as it holds
-/// the scope.
+/// Returns a `Forked` condition for each forked chain. Forks are recorded in the log, so every node that stores the
+/// scope reports them.
 fn forks(node: &Node) -> impl Iterator<Item = Value> {
     node.replica.authority().forks().take(FORKS_SHOWN_MAX).map(|(scope, chain, place)| {
         let who = node_of(&node.replica, &chain.author);

@@ -61,7 +61,7 @@ async fn put(node: &Daemon, resource: Value) {
         .unwrap();
 }
 
-/// Waits until a node shows this number of replicas, checking after each of its commits.
+/// Waits until the test profile at a node has this value of `replicas`, checking after each commit.
 async fn shows(node: &Daemon, replicas: u64) {
     let mut positions = node.runtime().positions();
     let shown = async {
@@ -149,7 +149,7 @@ async fn a_certificate_that_was_renewed_is_served_without_a_restart() {
     hub.stop().await.unwrap();
 }
 
-/// Returns the number of sites that a hub has written to. One revocation cannot list them all.
+/// Returns the number of sites for the test's hub to write to: too many to list in one revocation event.
 fn sites() -> usize {
     std::env::var("DRIFTLESS_SITES").map_or(3_000, |sites| sites.parse().unwrap())
 }
@@ -186,14 +186,14 @@ async fn comes_to(hub: &Daemon, is_so: impl Fn(&node::Node) -> bool + Send + Syn
     tokio::time::timeout(Duration::from_secs(120), so).await.expect("it comes to that");
 }
 
-/// Waits until a hub holds all sites as effective, and knows of the writer's revocation as expected.
+/// Waits until all sites are valid at a hub, and the revocation state of `writer` is `is_revoked`.
 async fn holds_all_sites(hub: &Daemon, writer: Author, is_revoked: bool) {
     comes_to(hub, move |node| {
         let listed = node.replica.names(Kind::Site, None, &Default::default()).len();
         (listed, node.replica.authority().is_revoked(&writer)) == (sites(), is_revoked)
     })
     .await;
-    // Reading a single document re-executes it, even if lists still show its old state.
+    // Reading a single document replays it, even if lists still show its old state.
     let standing = hub.runtime().owner.read_async(|node| {
         (0..sites()).filter(|number| node.replica.get(&site(*number)).unwrap().is_some()).count()
     });
@@ -216,7 +216,7 @@ async fn events_of_a_hub_at_thousands_of_sites_stand_when_its_key_is_revoked() {
     add_sites(&second).await;
     holds_all_sites(&first, old.author(), false).await;
 
-    // With its new key, the hub lets its old one be revoked, part by part.
+    // After rotating its key, the hub requests the old key's revocation in several parts.
     join_again(&us, &old, &Token::parse(&join).unwrap(), false).await.unwrap();
     second.stop().await.unwrap();
     let second = hub(&us, "hub-2", None).await;

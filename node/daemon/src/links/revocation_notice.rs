@@ -33,7 +33,7 @@ const REMEMBERED_MAX: usize = 1_024;
 pub(crate) struct Notices(Mutex<BTreeMap<Author, Instant>>);
 
 impl Notices {
-    /// Returns whether a key may get a notice now, and then counts it as given.
+    /// Returns whether the rate limit allows a notice for `key` now, and if so records it as sent.
     fn is_due(&self, key: &Author) -> bool {
         let mut given = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         given.retain(|_, at| at.elapsed() < AGAIN_AFTER);

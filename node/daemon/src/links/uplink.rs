@@ -1,13 +1,13 @@
-//! The uplink of an edge: one session with a hub, for the whole site.
+//! An edge's uplink: hub selection and failover for the one session that a site keeps with a hub.
 //!
-//! The edge prefers the hubs of its own region. Each node tries them in a different order, which spreads the
-//! load. If none answers, it tries the site's fallback regions in their order. A site without fallback
+//! The edge prefers the hubs of its home region. Each node orders them by a hash of its own key (rendezvous hashing),
+//! which spreads the load. If none responds, it tries the site's fallback regions in order; a site without fallback
 //! regions accepts any region.
 //!
-//! An edge with an uplink in another region tries its own region from time to time. It ends the old session
-//! only once the new one is live. If the operator gave addresses of hubs, the first one counts as home.
+//! An edge connected to another region periodically tries to fail back, and closes the old session only once the new
+//! one is live. If the operator configured hub addresses, the first one counts as home.
 //!
-//! While another node of the site with a smaller key has an uplink, this node has none, unless it replicates the site's
+//! A node opens no uplink while another node of its site with a smaller key has one, unless it replicates the site's
 //! entries, which the other node may not.
 
 use std::collections::BTreeSet;
@@ -27,27 +27,28 @@ use super::{Backoff, DialError, KnownHub, SETTLED};
 use crate::Runtime;
 use crate::enrolment::renewal;
 
-/// First and longest pause between two attempts to move to the own region.
+/// Initial and maximum backoff between attempts to fail back to the home region.
 const HOMEWARD: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
-/// Longest pause while no hub answers. An attempt without an answer costs a few packets, and takes ten
-/// seconds itself.
+/// Maximum backoff while no hub responds. It can be short, since such an attempt costs a few packets and itself takes
+/// ten seconds.
 const UNANSWERED: Duration = Duration::from_secs(2);
-/// Part of the ping interval over which nodes spread their dialling after they have lost a hub together.
+/// Fraction of the ping interval over which edges spread their reconnects after losing a hub, to avoid a thundering
+/// herd.
 const SPREAD: f64 = 0.2;
 /// Interval at which an edge checks whether another node of its site has the uplink.
 const LOOK: Duration = Duration::from_secs(1);
-/// Longest pause before a node takes over the uplink.
+/// Maximum random delay before a standby node takes over the site's uplink.
 const TAKE_OVER: Duration = Duration::from_secs(2);
-/// Time limit until a session is live.
+/// Timeout for a new session to complete its handshake and become live.
 const LIVE_WITHIN: Duration = Duration::from_secs(15);
 /// Interval at which the edge checks whether the session is live.
 const LIVE_LOOK: Duration = Duration::from_millis(50);
-/// Time limit for the orderly end of a session.
+/// Timeout for closing a session gracefully.
 const FAREWELL: Duration = Duration::from_secs(3);
 
-/// Interval at which an edge asks a hub other than that of its uplink.
+/// Maximum interval between two cross-checks, in which an edge briefly syncs with a hub other than its uplink's.
 const ASK_AROUND: Duration = Duration::from_secs(600);
-/// Time that the other hub gets to send new events.
+/// How long a cross-check session stays open, so that the other hub can send new events.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
 
 /// A live session with a hub. Dropping it ends the session.
@@ -60,7 +61,7 @@ struct Uplink {
     carried: JoinSet<String>,
 }
 
-/// Known places for an edge's uplink.
+/// The hubs that an edge may use for its uplink, with the site's region preferences.
 #[derive(Debug, Default)]
 struct Map {
     hubs: Vec<KnownHub>,
@@ -70,15 +71,15 @@ struct Map {
     fallback: Vec<String>,
 }
 
-/// An address whose last session ended. The edge tries others first.
+/// A hub address whose last session ended, and which is therefore tried later than others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Avoid {
     address: String,
-    /// Whether hubs of all regions come before it, or only those of its own region.
+    /// Whether it ranks behind the hubs of all regions, or only behind those of its own region.
     everywhere: bool,
 }
 
-/// Reason why no session with a hub has begun.
+/// Reason why no uplink could be established.
 enum NoUplink {
     /// No address answered.
     Unanswered,
@@ -86,7 +87,7 @@ enum NoUplink {
     Refused,
 }
 
-/// Keeps the uplink, with one of the `given` addresses if there are any.
+/// Maintains the site's uplink for as long as the node runs, using only the `given` addresses if there are any.
 pub(crate) async fn keep(runtime: Runtime, given: Vec<String>) {
     let mut backoff = Backoff::new(super::PAUSE);
     let mut home = Backoff::new(HOMEWARD);
@@ -101,16 +102,16 @@ pub(crate) async fn keep(runtime: Runtime, given: Vec<String>) {
                 let has_moved = stay(&runtime, &given, &mut uplink, &mut home).await;
                 let settled = uplink.since.elapsed() >= SETTLED;
                 avoid = Some(Avoid { address: uplink.address, everywhere: !settled });
-                // If the hub at home fails soon after a move, the edge returns to another hub at once. It
-                // then tries its own region less often.
+                // If the home hub fails soon after a failback, the edge fails over again immediately, and retries its
+                // home region less often.
                 if settled || has_moved {
                     backoff.reset();
                     failures.clear();
                 }
                 if settled {
                     home.reset();
-                    // All nodes of a restarted hub notice the loss within one ping. They come back spread
-                    // over a part of that time.
+                    // All edges of a restarted hub notice the loss within one ping interval, so spread out their
+                    // reconnects.
                     sleep(runtime.ping_every().mul_f64(SPREAD * super::random_fraction())).await;
                     continue;
                 }
@@ -122,11 +123,11 @@ pub(crate) async fn keep(runtime: Runtime, given: Vec<String>) {
     }
 }
 
-/// Opens a short session with another hub every five to ten minutes, and whenever an operator heals links.
-/// With `given` addresses, it uses one of them.
+/// Briefly syncs with a hub other than the uplink's every five to ten minutes, and whenever an operator heals links.
+/// Uses only the `given` addresses, if there are any.
 ///
-/// A compromised hub may hide from its sites that its key was revoked. Another hub shows the revocation, and
-/// the edge then ends the session with the revoked hub.
+/// A compromised hub could hide its own revocation from its sites. Another hub delivers the revocation, and the edge
+/// then closes its session with the revoked hub.
 pub(crate) async fn ask_around(runtime: Runtime, given: Vec<String>) {
     let mut healed = runtime.healed();
     loop {
@@ -158,8 +159,8 @@ async fn ask(runtime: &Runtime, address: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits while another node of the site has the uplink. When that ends, the waiting nodes dial at different
-/// times.
+/// Waits while another node of the site has the uplink, then for a random delay so that standby nodes do not all dial
+/// at once.
 async fn stand_by(runtime: &Runtime) {
     let mut waited = false;
     while runtime.has_uplink_elsewhere().await {
@@ -173,10 +174,10 @@ async fn stand_by(runtime: &Runtime) {
     }
 }
 
-/// Dials the addresses in order until a session is live.
+/// Dials the addresses in order, and returns the first session that becomes live.
 ///
-/// If a hub and this edge disagree about a certificate's time, a renewal mends the certificate or the edge's clock. But
-/// the hub's clock may be the wrong one. So an edge that sees no need of a renewal tries all other hubs first.
+/// If a handshake fails on a certificate's validity period, a renewal fixes either the certificate or the edge's clock.
+/// The hub's clock may be the wrong one, though, so an edge whose renewal is not due tries all other hubs first.
 async fn first_live(
     runtime: &Runtime,
     addresses: Vec<String>,
@@ -228,8 +229,8 @@ async fn after_renewal(runtime: &Runtime, address: String) -> Option<Uplink> {
         .ok()
 }
 
-/// Keeps the uplink until it ends, or until another node of the site has one. Moves to the own region when
-/// possible. Returns whether it moved.
+/// Holds the uplink until it ends or another node of the site has one, failing back to the home region when possible.
+/// Returns whether it failed back.
 async fn stay(runtime: &Runtime, given: &[String], uplink: &mut Uplink, home: &mut Backoff) -> bool {
     let mut has_moved = false;
     loop {
@@ -247,7 +248,7 @@ async fn stay(runtime: &Runtime, given: &[String], uplink: &mut Uplink, home: &m
             }
             found = homeward(runtime, given, (hub, &address), home) => found,
         };
-        tracing::info!(from = uplink.address, to = found.address, "the uplink is at home again");
+        tracing::info!(from = uplink.address, to = found.address, "the uplink is at home again: it failed back to a preferred hub");
         let mut away = std::mem::replace(uplink, found);
         away.end(runtime).await;
         has_moved = true;
@@ -260,7 +261,8 @@ async fn elsewhere(runtime: &Runtime) {
     }
 }
 
-/// Returns a live session that is nearer to home than the one with `hub` at `address`, once there is one.
+/// Retries with backoff until it has a live session with a hub that is preferred over `hub` at `address`, and returns
+/// it.
 async fn homeward(
     runtime: &Runtime,
     given: &[String],
@@ -322,10 +324,10 @@ impl Uplink {
         }
     }
 
-    /// Ends the session in an orderly way.
+    /// Closes the session gracefully, waiting at most [`CLOSE_TIMEOUT`].
     async fn end(&mut self, runtime: &Runtime) {
         let session = self.session;
-        // A node that stops ends its sessions itself.
+        // If the node is stopping, it closes its sessions itself.
         let _ = runtime.owner.write_async(move |node| node.end_moved(session)).await;
         let _ = timeout(FAREWELL, self.carried.join_next()).await;
     }
@@ -360,7 +362,7 @@ impl Map {
         found.into_iter().map(|(.., address)| address.clone()).filter(|a| seen.insert(a.clone())).collect()
     }
 
-    /// Returns the addresses of the own region if `hub` belongs to another one.
+    /// Returns the addresses of the home region's hubs if `hub` is in another region; otherwise none.
     fn nearer(&self, hub: &Author, own: &Author) -> Vec<String> {
         if self.is_away(hub) { self.at_home(own) } else { vec![] }
     }
@@ -378,7 +380,7 @@ impl Map {
     }
 }
 
-/// Returns the operator's addresses in their order. An address whose sessions fail early comes last.
+/// Returns the configured addresses in order, except that one whose last session failed early comes last.
 fn in_turn(given: &[String], avoid: Option<&Avoid>) -> Vec<String> {
     let is_last = |address: &String| avoid.is_some_and(|avoid| avoid.everywhere && avoid.address == *address);
     let mut given = given.to_vec();
@@ -386,7 +388,7 @@ fn in_turn(given: &[String], avoid: Option<&Avoid>) -> Vec<String> {
     given
 }
 
-/// Returns the rank of a hub among equally suitable ones. It differs between nodes.
+/// Returns the rendezvous hash of this node and a hub, which orders equally suitable hubs differently for each node.
 fn order(own: &Author, hub: &str) -> [u8; 8] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&own.0).update(hub.as_bytes());
@@ -409,10 +411,10 @@ impl Runtime {
         }
     }
 
-    /// Returns the addresses of hubs without a session with this node, in random order. Without any session,
-    /// it returns none.
+    /// Returns, in random order, the addresses of hubs with which this node has no session. Empty unless it is
+    /// connected to some hub.
     ///
-    /// For addresses that an operator gave, only dialling shows which hub is there.
+    /// Any `given` addresses are returned unfiltered, because only dialling reveals which hub is behind them.
     async fn not_followed(&self, given: &[String]) -> Vec<String> {
         let hubs = self.owner.read_async(move |node| {
             let mut hubs = node.hubs_to_dial();

@@ -1,9 +1,9 @@
-//! Compaction: returns unused disk space of the store.
+//! Store compaction, which reclaims unused disk space.
 //!
-//! - If most of a store is garbage, the node rewrites it, with one small step every second.
-//! - `driftless compact` does so at once, and drops every covered event before. Its steps alternate with the
-//!   owner's other work.
-//! - The backup of a store from before a change of its format or engine is removed after a week.
+//! - If a store is mostly garbage, the node rewrites it incrementally, one small step per second.
+//! - `driftless compact` first prunes all events that checkpoints have replaced, and then rewrites the store
+//!   immediately. Its steps interleave with the writer thread's other work.
+//! - The backup made before a format or engine migration is removed after a week.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -17,13 +17,12 @@ use serde_json::{Value, json};
 use crate::Runtime;
 use crate::owner::Node;
 
-/// Time for which the backup of a store is kept after a change of its format or engine. Operators may need it
-/// to go back.
+/// How long the backup from before a format or engine migration is kept, so that operators can roll back.
 const BACKUP_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Interval at which the node checks the age of backups.
 const LOOK_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// Pause after a failure to rewrite the store.
+/// Delay in milliseconds before a failed rewrite of the store is retried.
 const AGAIN_MS: u64 = 60 * 60 * 1_000;
 
 impl Node {
@@ -48,7 +47,7 @@ impl Node {
         outcome
     }
 
-    /// Takes one step of compaction, unless the disk is short of room. A store that fails ends the node.
+    /// Runs one compaction step, or fails if free disk space is below the reserve. A store error stops the node.
     fn compact_some<R>(
         &mut self,
         step: impl FnOnce(&mut Held) -> Result<R, StoreError>,
@@ -66,7 +65,8 @@ impl Node {
 }
 
 impl Runtime {
-    /// Drops every covered event, and rewrites the store. Returns the contents and sizes before and after.
+    /// Prunes all events that checkpoints have replaced, and rewrites the store. Returns its live and on-disk sizes
+    /// before and after.
     pub(crate) async fn compact(&self) -> Result<Value, StatusError> {
         let stopped = |_| StatusError::unavailable("the node is stopping");
         let space = async || {
@@ -74,7 +74,7 @@ impl Runtime {
             Ok::<_, StatusError>(json!({"liveBytes": space.live_bytes, "diskBytes": space.disk_bytes}))
         };
         let before = space().await?;
-        // Events that are written from now on do not prolong the wait.
+        // Fix the position now, so that concurrent writes cannot prolong the compaction.
         let begun =
             |node: &Node| (node.replica.position(), node.replica.scopes().cloned().collect::<Vec<_>>());
         let (position, scopes) = self.owner.read_async(begun).await.map_err(stopped)?;

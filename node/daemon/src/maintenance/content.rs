@@ -1,6 +1,7 @@
-//! Keeps the content of releases. Each round scrubs, plans what stays, and fetches for a short time.
+//! The task that manages the content of releases. Each round scrubs blobs, plans which to keep or evict, and fetches
+//! missing ones for a time slice.
 //!
-//! An edge's applier says what its site needs. At a hub, `catalog` reads that off the replica.
+//! At an edge, the applier supplies what the site needs. At a hub, `catalog` derives it from the replica.
 
 pub(crate) mod catalog;
 mod fetch;
@@ -27,22 +28,22 @@ use fetch::Fetcher;
 const ROUND_EVERY: Duration = Duration::from_secs(60);
 /// Pause after a round that failed.
 const RETRY: Duration = Duration::from_secs(5);
-/// Longest time after which a round begins no further blob of the scrub.
+/// Time budget for scrubbing per round; no further blob is started after it.
 const SCRUB_STEP: Duration = Duration::from_secs(1);
 
-/// What a node wants to hold, and what it may fetch now.
+/// The content that a node should store, and the restrictions on fetching it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Wanted {
     pub(crate) wishes: Wishes,
     /// The releases that may start to count as running: see [`Planner::plan_admitting`].
     pub(crate) admitted: Vec<Arc<Release>>,
-    /// The needs that have to wait for a window, each with the reason.
+    /// Kinds of need whose downloads must wait for a window, each with the reason.
     pub(crate) delays: BTreeMap<Need, String>,
     /// The namespaces whose catalog a hub cannot read: see [`Planner::set_unreadable`].
     pub(crate) unreadable: BTreeSet<String>,
 }
 
-/// Runs until the node stops. It removes nothing before it knows what the node wants.
+/// Runs the content management loop until the node stops. Evicts nothing until the desired content is known.
 pub(crate) async fn keep(
     runtime: Runtime,
     mut planner: Planner,
@@ -103,7 +104,8 @@ pub(crate) async fn keep(
     }
 }
 
-/// Returns the blobs of repositories that a hub lacks. The fetcher takes those of a namespace for a pinned release.
+/// Returns the repository blobs that this hub lacks, as one synthetic pinned release per namespace so that the fetcher
+/// downloads them.
 fn pushed_elsewhere(blobs: &Blobs) -> Vec<Holding> {
     let mut missing: BTreeMap<String, Vec<Covered>> = BTreeMap::new();
     for id in blobs.missing_for_registry() {
@@ -135,7 +137,7 @@ fn pushed_elsewhere(blobs: &Blobs) -> Vec<Holding> {
     missing.into_iter().map(holding).collect()
 }
 
-/// Hashes the blobs whose turn has come. The scrub started at a time, and has a length of its round.
+/// Verifies the digests of the blobs that are due, given the scrub's start time and the period of a full pass.
 fn scrub_some(blobs: &Blobs, (started_ms, within_ms): (u64, u64)) {
     let begun = Instant::now();
     for id in blobs.due(started_ms, within_ms, now_ms()).iter().take_while(|_| begun.elapsed() < SCRUB_STEP) {
@@ -145,7 +147,7 @@ fn scrub_some(blobs: &Blobs, (started_ms, within_ms): (u64, u64)) {
     }
 }
 
-/// Notes why each incomplete release waits. Returns the places of those that the node may fetch.
+/// Records why each incomplete release is blocked, and returns the indices of those that may be fetched now.
 fn mark_obstacles(
     runtime: &Runtime,
     holdings: &mut [Holding],
@@ -170,7 +172,7 @@ fn mark_obstacles(
     due
 }
 
-/// Lets a hub write into each release whether it holds the content.
+/// At a hub, records in each Release whether this hub stores its complete content. Does nothing at an edge.
 async fn tell_fleet(runtime: &Runtime, holdings: &[Holding]) {
     let identity = runtime.identity();
     let hub = identity.display_name();
@@ -187,7 +189,7 @@ async fn tell_fleet(runtime: &Runtime, holdings: &[Holding]) {
             hubs::content::note(&mut node.replica, release, (&hub, *holds), (&by, now_ms()))
         })
     });
-    // The owner reports why it stops.
+    // The writer thread logs why it stopped.
     if let Ok(Err(error)) = written.await {
         tracing::warn!(%error, "the hub cannot tell the fleet which content it holds, and tries again");
     }

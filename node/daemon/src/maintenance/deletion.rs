@@ -1,8 +1,8 @@
-//! Completes deletions at a hub: see [`driftless_fleet::deletion`].
+//! Completion of pending deletions at a hub: see [`driftless_fleet::deletion`].
 //!
-//! The write that removes the last finalizer completes a deletion itself. Only writes of hubs that are apart
-//! leave a mark without finalizers. Every hub looks for them in what it receives, and once in all that it
-//! holds. Two hubs that complete one deletion cause no conflict.
+//! Normally the write that removes the last finalizer also deletes the document. Only concurrent writes at partitioned
+//! hubs can leave a document marked for deletion without finalizers. Every hub scans all documents for these once, and
+//! then each changed one. If two hubs complete the same deletion, there is no conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,9 +16,9 @@ use driftless_fleet::follower::Follower;
 
 use crate::Runtime;
 
-/// Interval at which the hub looks for marks.
+/// Interval between two scans for deletions to complete.
 const BEAT: Duration = Duration::from_secs(1);
-/// Maximum number of documents that one look reads, so that requests wait for a few milliseconds at most.
+/// Maximum number of documents read per scan, which delays requests by a few milliseconds at most.
 const DOCUMENTS_PER_LOOK: usize = 256;
 /// Kinds that clients write, and that can therefore have finalizers.
 const KINDS: [Kind; 9] = [
@@ -33,7 +33,7 @@ const KINDS: [Kind; 9] = [
     Kind::ContentQuota,
 ];
 
-/// Watches the documents for as long as the hub runs.
+/// Completes deletions whose finalizers are gone, for as long as the hub runs.
 pub(crate) async fn watch(runtime: Runtime) {
     let by = runtime.identity().principal().to_string();
     let mut marks = Marks::default();
@@ -52,7 +52,7 @@ pub(crate) async fn watch(runtime: Runtime) {
             let completed =
                 runtime.owner.write_async(move |node| complete(&mut node.replica, &document, &by)).await;
             match completed {
-                // A hub may not write what belongs to a site alone.
+                // A hub may not write documents that only their site can write.
                 Ok(Ok(()) | Err(WriteError::Forbidden(_))) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "the node could not complete a deletion"),
                 Err(_) => return,
@@ -61,7 +61,7 @@ pub(crate) async fn watch(runtime: Runtime) {
     }
 }
 
-/// Documents that the hub has not looked at since they changed.
+/// Queue of changed documents that have not yet been checked for a deletion to complete.
 #[derive(Debug, Default)]
 struct Marks {
     open: BTreeSet<Document>,
@@ -94,7 +94,7 @@ impl Marks {
     }
 }
 
-/// Deletes a document, unless it has changed since the look.
+/// Deletes a document if it is still marked for deletion and has no finalizers.
 fn complete(replica: &mut Replica, document: &Document, by: &str) -> Result<(), WriteError> {
     if !replica.get(document)?.is_some_and(|view| is_due(&view.resource)) {
         return Ok(());

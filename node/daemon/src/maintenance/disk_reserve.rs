@@ -1,11 +1,9 @@
-//! The disk reserve: a node stops writing before its disk is full.
+//! The disk reserve: a node becomes read-only before its disk is full.
 //!
-//! A store that fails on a full disk has to be reopened. A disk without any room may not even allow that. So
-//! the node keeps a reserve. Below it, the node takes no writes of its own or of peers, and ends its
-//! sessions. It still answers reads.
+//! A store that fails on a full disk has to be reopened, which may itself need space. When free space falls below the
+//! reserve, the node therefore refuses local and replicated writes and closes its sessions, but still serves reads.
 //!
-//! The node resumes by itself once there is a little more room than the reserve. The margin keeps it from
-//! switching back and forth.
+//! It resumes automatically once free space exceeds the reserve by a margin, which prevents flapping.
 
 use driftless_api::{Metric, MetricKind};
 use driftless_core::store::DiskRoom;
@@ -13,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::owner::Node;
 
-/// Returns a condition that the node takes no writes, if that is so.
+/// Returns the `DiskFull` condition while the node refuses writes for lack of disk space.
 pub(crate) fn condition(node: &Node) -> Option<Value> {
     let no_room = node.replica.no_room()?;
     Some(json!({

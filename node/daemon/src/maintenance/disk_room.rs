@@ -1,13 +1,13 @@
-//! Free space on a disk.
+//! Monitoring of the free space on the store's disk.
 
 use std::path::PathBuf;
 
 use driftless_core::store::{DiskRoom, NoRoom};
 
-/// Free bytes from which on one check a second is enough.
+/// Free space above which the periodic check suffices, so that writes need no check of their own.
 const PLENTY_BYTES: u64 = 2 << 30;
 
-/// The disk that holds a store.
+/// Monitor of the free space on the disk that holds a store.
 #[derive(Debug)]
 pub(crate) struct Room {
     /// Directory of the store; `None` for a store in memory.
@@ -20,13 +20,13 @@ impl Room {
         Self { dir, measured: None }
     }
 
-    /// Returns whether the last check found more room than a node can fill before the next one.
+    /// Returns whether the last check found more free space than the node can use up before the next one.
     pub(crate) fn is_plenty(&self) -> bool {
         self.measured.is_some_and(|room| room.free_bytes >= PLENTY_BYTES)
     }
 
-    /// Checks the free space, and returns an error if it is too little. `was_short` is the result of the last
-    /// check. A disk that does not report its free space counts as one with room.
+    /// Measures the free space, and returns the shortage if it is below the reserve. `was_short` is the previous
+    /// result, for hysteresis. A disk that cannot be measured counts as having enough space.
     pub(crate) fn look(&mut self, was_short: bool) -> Option<NoRoom> {
         self.measured = None;
         let dir = self.dir.clone()?;
@@ -37,13 +37,13 @@ impl Room {
     }
 }
 
-/// Returns whether too little space is free.
+/// Returns whether free space is below the reserve, or, if it `was_short`, below the reserve plus a margin.
 pub(super) fn is_short(free_bytes: u64, reserve_bytes: u64, was_short: bool) -> bool {
     let margin_bytes = if was_short { reserve_bytes / MARGIN_SHARE } else { 0 };
     free_bytes < reserve_bytes + margin_bytes
 }
 
-/// Margin above the reserve before the node takes writes again, as a fraction: one part in this many.
+/// Divisor for the hysteresis margin: writes resume once free space exceeds the reserve by `reserve / MARGIN_SHARE`.
 pub(super) const MARGIN_SHARE: u64 = 4;
 
 #[cfg(test)]

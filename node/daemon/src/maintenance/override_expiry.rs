@@ -15,12 +15,12 @@ use serde_json::json;
 
 use crate::Runtime;
 
-/// Interval at which the hub compares the ends of overrides with the clock.
+/// Interval at which the hub checks for expired overrides.
 const BEAT: Duration = Duration::from_secs(1);
-/// Maximum delay of a hub. It differs between hubs.
+/// Maximum delay in milliseconds before a hub records an expiry. Each hub derives its own delay from its key.
 const SPREAD_MS: u64 = 5_000;
 
-/// Watches the overrides for as long as the hub runs.
+/// Marks overrides as expired when their time has passed, for as long as the hub runs.
 pub(crate) async fn watch(runtime: Runtime) {
     let by = runtime.identity().principal().to_string();
     let delay_ms = u64::from(runtime.identity().author().0[0]) * SPREAD_MS / 255;
@@ -49,7 +49,7 @@ pub(crate) async fn watch(runtime: Runtime) {
                 // A hub that has not received its enrolment yet tries again later.
                 Ok(Ok(()) | Err(WriteError::Forbidden(_))) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(%document, %error, "an override has expired, and the node could not write that down");
+                    tracing::warn!(%document, %error, "cannot record that an override has expired");
                     watch.expiries.leave(&document);
                 }
                 Err(_) => return,
@@ -58,7 +58,7 @@ pub(crate) async fn watch(runtime: Runtime) {
     }
 }
 
-/// Known ends of overrides, updated after changes.
+/// Cache of the overrides' expiry times, reloaded whenever an override changes.
 #[derive(Debug, Default)]
 struct Watch {
     expiries: Expiries,
@@ -77,7 +77,7 @@ impl Watch {
     }
 }
 
-/// Records that an override is over, unless it was changed or another hub has recorded it.
+/// Marks an override as expired, unless its `expiresAt` has changed or another hub has already done so.
 fn say(replica: &mut Replica, document: &Document, expires_at: &str, by: &str) -> Result<(), WriteError> {
     let Some(view) = replica.get(document)? else { return Ok(()) };
     let spec = &view.resource["spec"];

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::{ASK_AGAIN, EVENTS_PER_STEP, IDLE, SETTLE_AGAIN, STEP_MAX, STEP_MIN, milliseconds};
 
-/// Times at which tasks are due.
+/// Schedule of scrubbing, repair and flushing. Times are milliseconds of the engine's clock.
 #[derive(Debug)]
 pub(crate) struct Upkeep {
-    /// Time within which every scope is read back once, if [`STEP_MIN`] allows.
+    /// Target period of a full scrub, as far as [`STEP_MIN`] allows.
     round: Duration,
     scrub_at_ms: u64,
     ask_at_ms: u64,
-    /// Last known log position; the next field is the time since which there was no commit.
+    /// Log position at the last round; `idle_since_ms` is when it last changed.
     position: u64,
     idle_since_ms: u64,
     settle_all_at_ms: u64,
@@ -42,32 +42,32 @@ impl Upkeep {
         due
     }
 
-    /// Records that nothing is left to settle.
+    /// Records that the shared log is fully flushed, and schedules the next full flush.
     pub(crate) fn settled(&mut self, now_ms: u64) {
         self.settle_all_at_ms = now_ms + milliseconds(SETTLE_AGAIN);
     }
 
-    /// Records that peers were asked for missing events.
+    /// Records that missing events were requested from peers, and schedules the next request.
     pub(crate) fn asked(&mut self, now_ms: u64) {
         self.ask_at_ms = now_ms + milliseconds(ASK_AGAIN);
     }
 }
 
-/// Tasks for one round of maintenance.
+/// The maintenance tasks that are due in one round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Due {
     pub(crate) scrub: bool,
     pub(crate) ask: bool,
-    /// Settle a part of the tail if it is long enough.
+    /// Whether the node is idle, so that part of a long shared log may be flushed to segments.
     pub(crate) settle: bool,
-    /// Settle a part of the tail, even if it is short.
+    /// Whether an idle node should flush the shared log even if it is short.
     pub(crate) settle_all: bool,
 }
 
-/// State of rewriting the store since the node started.
+/// Count of completed store rewrites since the node started, and the backoff after a failed one.
 #[derive(Debug, Default)]
 pub(crate) struct Rewrites {
     pub(super) done: u64,
-    /// Earliest time at which the node rewrites the store by itself; later after a failure.
+    /// Earliest engine time for an automatic rewrite; postponed after a failure.
     pub(super) due_at_ms: u64,
 }

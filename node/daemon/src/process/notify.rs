@@ -1,14 +1,14 @@
-//! Tells systemd the state of the node, by the protocol of sd_notify(3).
+//! Service state notifications to systemd, following sd_notify(3).
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Longest wait for room in the queue of the service manager.
+/// Timeout for sending a notification while the service manager's queue is full.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends lines such as `READY=1`, if a service manager asks for them. The node logs a failure and goes on.
+/// Sends lines such as `READY=1` to `NOTIFY_SOCKET`, if it is set. A failure is only logged.
 pub(super) fn send(state: &str) {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else { return };
     let sent = UnixDatagram::unbound().and_then(|socket| {

@@ -9,12 +9,12 @@ use super::DaemonError;
 /// Value of `advertise` that makes a hub forget the addresses of earlier starts.
 const AUTO: &str = "auto";
 
-/// A hub's setting `advertise`.
+/// A hub's parsed `--advertise` setting.
 #[derive(Debug, Clone)]
 pub(super) struct Advertise {
     /// The addresses that this start was given: empty for `auto`, and `None` without the setting.
     given: Option<Vec<String>>,
-    /// The address that follows from the QUIC socket.
+    /// The default address, derived from the QUIC socket.
     automatic: String,
 }
 
@@ -71,8 +71,7 @@ pub(super) fn local_address(socket: &UdpSocket, asked: SocketAddr) -> Result<Soc
     })
 }
 
-/// Returns the address to tell others: the listening one, or if that is unspecified, the one that routes
-/// outwards.
+/// Returns the address to advertise: the listening address or, for a wildcard, the source address of the default route.
 fn outward_address(listening: SocketAddr) -> SocketAddr {
     if !listening.ip().is_unspecified() {
         return listening;

@@ -1,4 +1,4 @@
-//! What a hub tells the fleet of itself: its addresses, its version, and what it knows.
+//! Publication of a hub's `HubStatus`: its addresses, version and capabilities.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -50,9 +50,9 @@ pub(super) fn remembered_addresses(replica: &Held, hub: &str) -> Option<Vec<Stri
     advertise.or((!is_automatic).then_some(addresses))
 }
 
-/// Writes what the fleet has to know of this hub, once the hub has received its enrolment.
+/// Publishes this hub's `HubStatus` once the hub has received its enrolment.
 ///
-/// A restored hub writes it again after it has caught up, because `advertise` may have changed after the snapshot.
+/// A restored hub publishes it again after catching up, because `advertise` may have changed since the snapshot.
 pub(super) async fn describe_hub(runtime: Runtime, name: String, advertise: Advertise) {
     let mut positions = runtime.positions();
     loop {

@@ -1,4 +1,4 @@
-//! Further options of a node, and the store of its content.
+//! Additional start options of a node, and the opening of its content store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,13 +15,14 @@ use crate::maintenance::content::Wanted;
 /// Directory of the blobs within the data directory.
 const CONTENT_DIR: &str = "content";
 
-/// Options beside those of a hub or an edge. Programs build those field by field, so they get no further ones.
+/// Additional start options of a hub or an edge. New options go here, because adding a field to the main option structs
+/// would break programs that construct them.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Extras {
-    /// The command with which an edge checks its application.
+    /// The health and drift check command of an edge.
     pub check: Option<Check>,
-    /// How much of the disk the content of releases may take.
+    /// Disk space limits for the content of releases.
     pub content: Limits,
     /// Whether the operator set a hub's region explicitly. Any region other than `default` counts as explicit.
     pub is_region_explicit: bool,
@@ -29,7 +30,7 @@ pub struct Extras {
     pub namespace: Option<String>,
 }
 
-/// The content of a node, before its task runs.
+/// A node's opened content store and planner, before the task that manages them is started.
 pub(super) struct Keeping {
     pub(super) content: Content,
     pub(super) planner: Planner,

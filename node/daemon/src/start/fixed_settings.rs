@@ -1,8 +1,9 @@
-//! Settings that the first start fixes for good: a hub's name and region, an edge's namespace, site and node name.
+//! Settings that the first start fixes permanently: a hub's name and region, and an edge's namespace, site and node
+//! name.
 //!
-//! A first start compares them with the join token before it contacts a hub, so a refusal spends no use of the token.
-//! A later start compares them with the identity, and refuses a difference. Older releases ignored such differences,
-//! so a node that one of them enrolled only logs a warning: its unit file may have been wrong from the first day.
+//! The first start checks them against the join token before contacting a hub, so a mismatch does not consume a use of
+//! the token. Later starts check them against the identity, and refuse a mismatch. Older releases ignored mismatches,
+//! so a node enrolled by one of them only logs a warning: its unit file may always have been wrong.
 
 use driftless_core::store::{StoreEngine, StoreError};
 use driftless_fleet::held::Held;
@@ -37,7 +38,7 @@ pub(super) enum StartCheck {
     Later(Vec<String>),
 }
 
-/// What a node records of its starts. Snapshots include it.
+/// Node-local record of the store's engine and of how strictly settings are checked at startup. Included in snapshots.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct StartRecord {
@@ -142,7 +143,8 @@ impl<'a> FixedSettings<'a> {
 }
 
 impl StartCheck {
-    /// Refuses or logs the contradictions, and updates the node's [`StartRecord`].
+    /// Fails on settings that contradict the identity (or only warns, for a node enrolled by an older release), and
+    /// updates the [`StartRecord`].
     pub(super) fn enforce(self, replica: &mut Held, engine: StoreEngine) -> Result<(), DaemonError> {
         let before = StartRecord::read(replica);
         let is_strict = matches!(self, Self::First) || before.is_strict;
@@ -162,7 +164,7 @@ impl StartCheck {
         }
         let bytes = serde_json::to_vec(&record).expect("strings and booleans are valid JSON");
         match replica.set_local(RECORD, Some(bytes)) {
-            // A node starts on a full disk too.
+            // A full disk must not prevent the start.
             Err(error @ StoreError::NoRoom(_)) => tracing::warn!(%error, "the start was not recorded"),
             stored => stored?,
         }

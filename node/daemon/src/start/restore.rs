@@ -1,9 +1,8 @@
-//! Restores a data directory from a snapshot, while no node runs.
+//! Offline restore of a data directory from a snapshot.
 //!
-//! The store is filled through the checks for events of peers, with a temporary key. So the restore writes no
-//! events of its own. The new store has a temporary name until it is complete, and gets its place before the
-//! identity. So a node can never start on half a store. An unfinished attempt is removed, at the latest by
-//! the next one.
+//! Events are imported with the same validation as events from peers, under a temporary key, so the restore writes no
+//! events of its own. The store is built under a temporary name and renamed before the identity is written, so a node
+//! can never start on a partial store. An unfinished attempt is cleaned up, at the latest by the next one.
 
 use std::path::{Path, PathBuf};
 
@@ -22,9 +21,9 @@ use ed25519_dalek::SigningKey;
 use super::description::{PublishedAddresses, remembered_addresses};
 use super::snapshot_records::{self, LocalState};
 
-/// Name of the store until it is complete.
+/// Temporary name of the store's directory while it is being restored.
 const UNFINISHED: &str = "store.restoring";
-/// Number of parts that share a commit.
+/// Number of snapshot parts imported per commit.
 const PARTS_PER_COMMIT: u32 = 8;
 
 /// Reason why a node was not restored. Partial data was removed.
@@ -44,7 +43,7 @@ pub enum RestoreError {
     /// The file is a bundle, but not a snapshot.
     #[error("this is a bundle and no snapshot: take it into a running node with `driftless bundle import`")]
     NotASnapshot,
-    /// The certificates do not belong to the maker that the file names.
+    /// The snapshot's certificates do not belong to the node that it names as its creator.
     #[error("{0}")]
     Maker(String),
     /// The file is complete, but lacks events.
@@ -94,11 +93,11 @@ pub struct Restored {
 /// A restore in progress.
 pub struct Restoration {
     dir: PathBuf,
-    /// Whether no peer is left to fetch events from.
+    /// Whether the restored node should accept writes without first catching up with a peer.
     alone: bool,
     /// Whether the directory had an identity before.
     has_identity: bool,
-    /// The parts before the first events. Their records decide the engine of the store, so they wait until then.
+    /// The snapshot's header and the parts before its first events, buffered because they determine the store's engine.
     preamble: Option<(Head, Vec<Part>)>,
     filling: Option<Filling>,
     /// Whether there is partial data to remove after a failure.
@@ -116,10 +115,9 @@ struct Filling {
 }
 
 impl Restoration {
-    /// Begins a restore to a directory that does not exist, or holds only an identity.
+    /// Starts a restore into a directory that is missing, empty, or contains only an identity.
     ///
-    /// A node that keeps its identity has to catch up with its peers before it takes changes. With `alone`,
-    /// it does not wait.
+    /// The restored node refuses writes until it has caught up with its peers, unless `alone` is set.
     pub fn new(dir: &Path, alone: bool) -> Result<Self, RestoreError> {
         let failed = |source| RestoreError::File { path: dir.to_owned(), source };
         // An incomplete identity may still hold keys, so it is kept.
@@ -140,7 +138,7 @@ impl Restoration {
         Ok(Self { dir: dir.to_owned(), alone, has_identity, preamble: None, filling: None, begun: false })
     }
 
-    /// Takes the next part of the snapshot.
+    /// Imports the next part of the snapshot.
     pub fn take(&mut self, part: Part) -> Result<(), RestoreError> {
         if let Some((_, parts)) = &mut self.preamble
             && matches!(part, Part::Scope(_) | Part::Record(_))
@@ -193,7 +191,7 @@ impl Restoration {
         Ok(())
     }
 
-    /// Creates the store with the engine of the snapshot's maker, and takes the parts that have waited.
+    /// Creates the store with the engine that the snapshot's creator used, and imports the buffered parts.
     fn open_store(&mut self, head: Head, parts: Vec<Part>) -> Result<(), RestoreError> {
         let local_state = local_state(&parts)?;
         let engine = local_state.as_ref().and_then(|state| state.start.engine.parse::<StoreEngine>().ok());
@@ -221,7 +219,7 @@ impl Restoration {
         self.finish_with_notes().map(|(restored, _)| restored)
     }
 
-    /// Completes the restore, and also returns notes for the operator on what the snapshot does not bring back.
+    /// Completes the restore, and also returns notes for the operator on what the snapshot did not restore.
     pub fn finish_with_notes(mut self) -> Result<(Restored, Vec<String>), RestoreError> {
         let Some(filling) = self.filling.take() else { return Err(RestoreError::NotASnapshot) };
         let Filling { mut replica, importer, head, files, local_state, .. } = filling;

@@ -1,6 +1,7 @@
-//! The node-local state that a snapshot carries beside the events: the start record and a hub's credential list.
+//! The node-local state that a snapshot carries in addition to events: the start record and a hub's list of
+//! credentials.
 //!
-//! Join tokens are left out on purpose. A restore would make those usable again that were used or revoked after the
+//! Join tokens are deliberately omitted, because a restore would revive those that were used or revoked after the
 //! snapshot.
 
 use std::collections::BTreeMap;
@@ -18,10 +19,10 @@ use crate::credentials::{access_tokens, people};
 
 /// Name of the snapshot records whose concatenation is a [`LocalState`] in JSON. Older releases ignore them.
 pub(super) const NAME: &str = "local-state";
-/// Maximum number of these records, enough for some 100,000 unexpired access tokens.
+/// Maximum number of `local-state` records in a snapshot; enough for about 100,000 unexpired access tokens.
 const RECORDS_MAX: usize = 20;
 
-/// Local records of a node. The strings are the records as the store has them.
+/// The node-local records in a snapshot. Strings contain the records exactly as stored.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LocalState {
@@ -41,8 +42,8 @@ impl LocalState {
         Ok(Self { start: StartRecord::read(replica), people, access_tokens: tokens })
     }
 
-    /// Writes the records to a restored store. Token records do not name their issuer, so only a node with the
-    /// key of the snapshot's maker gets them.
+    /// Writes the records to a restored store. Token records do not name their issuer, so they are restored only if the
+    /// node has the key of the snapshot's creator.
     pub(super) fn restore(self, replica: &mut Held, has_makers_key: bool) -> Result<(), StoreError> {
         let start = serde_json::to_vec(&self.start).expect("strings and booleans are valid JSON");
         replica.set_local(fixed_settings::RECORD, Some(start))?;

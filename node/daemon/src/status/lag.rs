@@ -1,7 +1,7 @@
-//! The lag of peers: in events, in bytes, and in seconds.
+//! Replication lag of peers, in events, bytes and seconds.
 //!
-//! The number of events comes from vectors, for every peer. Bytes and seconds are read from the log, for a
-//! limited number of peers. The log holds everything that a peer lacks, so the node needs no counters.
+//! The event count comes from version vectors, for every peer. Bytes and seconds are computed by reading the log, for a
+//! limited number of peers. The log contains everything that a peer lacks, so no counters are needed.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +18,14 @@ use crate::owner::Node;
 const BACKLOGS_MAX: usize = 64;
 /// Approximate maximum number of bytes of backlog that are read at a time; the last peer may exceed it.
 const BACKLOG_BYTES_MAX: u64 = 8 << 20;
-/// Maximum number of peers in metrics.
+/// Maximum number of peers that get lag metrics of their own.
 const NAMED_MAX: usize = 64;
 
 /// Lag of one peer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Lag {
     backlog: Backlog,
-    /// Age of the oldest event that it has not acknowledged, by the clock of its author.
+    /// Age in seconds of the oldest event that the peer has not acknowledged, by its author's timestamp.
     seconds: f64,
 }
 
@@ -51,7 +51,8 @@ pub(crate) fn lags(node: &Node, peers: &[PeerStatus], now_ms: u64) -> BTreeMap<A
     lags
 }
 
-/// Adds `lagBytes`, `lagSeconds` and whether there is more. The values are null if they were not read.
+/// Adds `lagBytes`, `lagSeconds` and `lagMore` to a peer's row. The first two are null if the peer lags but its backlog
+/// was not read.
 pub(crate) fn add_to_row(row: &mut Value, lag: Option<&Lag>) {
     let is_behind = row["lagEvents"].as_u64().is_some_and(|events| events > 0);
     (row["lagBytes"], row["lagSeconds"]) = match lag {
@@ -117,10 +118,10 @@ fn is_elsewhere(node: &Node, peer: &PeerStatus) -> bool {
     peer.peer.kind.own_scope().and_then(heard).unwrap_or_default()
 }
 
-/// Returns one status per name, because metrics are labelled by name.
+/// Keeps the most recent status per peer name, because metrics are labelled by name.
 ///
-/// A node that was killed and restarted has two sessions for a while. A node with a new key is also
-/// remembered by its former key.
+/// A name can occur twice: a restarted node briefly has two sessions, and a node with a new key is also remembered
+/// under its former key.
 fn newest(peers: Vec<PeerStatus>) -> Vec<PeerStatus> {
     let mut newest: BTreeMap<String, PeerStatus> = BTreeMap::new();
     for peer in peers {

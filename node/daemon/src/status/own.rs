@@ -9,7 +9,7 @@ use crate::Runtime;
 use crate::owner::Node;
 
 impl Runtime {
-    /// Returns the metrics that need no turn of the owner.
+    /// Returns the metrics that can be collected without involving the writer thread.
     pub(crate) fn own_metrics(&self) -> Vec<Metric> {
         let gauge = |name, help, value| Metric::one(name, help, MetricKind::Gauge, value);
         let build = [
@@ -56,7 +56,7 @@ impl Runtime {
     }
 }
 
-/// Returns for each other hub of the fleet whether this hub has a session with it.
+/// Returns the gauge that shows, for each other hub of the fleet, whether this hub has a session with it.
 pub(crate) fn hub_links(node: &Node, own: &str) -> Metric {
     let peers = node.engine.peers();
     let is_connected = |hub: &str| {

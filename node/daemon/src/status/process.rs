@@ -5,10 +5,10 @@ use std::fs;
 use driftless_api::{Metric, MetricKind};
 use rustix::process::{Resource, getrlimit};
 
-/// Number of ticks in a second of `/proc`. Linux has 100 on each processor that nodes run on.
+/// Clock ticks per second in `/proc` (`USER_HZ`), which is 100 on all supported architectures.
 const TICKS: f64 = 100.0;
 
-/// Returns the metrics of this process. Libraries of Prometheus use the same names.
+/// Returns the metrics of this process, under the names that Prometheus client libraries use.
 pub(super) fn metrics() -> Vec<Metric> {
     let gauge = |name, help, value: f64| Metric::one(name, help, MetricKind::Gauge, value);
     let mut metrics = Vec::new();
@@ -16,7 +16,7 @@ pub(super) fn metrics() -> Vec<Metric> {
         metrics.push(gauge("process_max_fds", "Maximum number of open files.", maximum as f64));
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        // The listing itself is one of them.
+        // Exclude the descriptor of the directory listing itself.
         let open = open.count().saturating_sub(1);
         metrics.push(gauge("process_open_fds", "Open files.", open as f64));
     }
@@ -44,11 +44,11 @@ fn kibibytes(status: &str, name: &str) -> Option<f64> {
     Some((kibibytes * 1_024) as f64)
 }
 
-/// Times of a process, in seconds.
+/// CPU time and start time of a process, in seconds.
 #[derive(Debug, PartialEq)]
 struct Times {
     cpu_seconds: f64,
-    /// Time of the start, since 1970.
+    /// Start time in Unix seconds.
     started: f64,
 }
 

@@ -1,5 +1,4 @@
-//! Events that this node refused from its peers, for `audit refused`, a condition of its status, and a
-//! metric.
+//! Reporting of the events that this node refused from peers: for `audit refused`, a status condition and a metric.
 
 use driftless_api::{Metric, MetricKind, StatusError, node_of};
 use driftless_fleet::clock::now_ms;
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 use crate::Runtime;
 use crate::owner::Node;
 
-/// Time for which a refusal counts as new.
+/// How long a refusal keeps the `Refused` condition raised, in milliseconds.
 const NEW_MS: u64 = 60 * 60 * 1_000;
 
 impl Runtime {
@@ -48,7 +47,7 @@ fn row_json(node: &Node, row: &Refused) -> Value {
     })
 }
 
-/// Returns a condition for the node's status if there are new refusals.
+/// Returns the `Refused` condition if there was a refusal within the last hour.
 pub(crate) fn condition(node: &Node) -> Option<Value> {
     let since_ms = node.now_ms().saturating_sub(NEW_MS);
     let mut rows = node.engine.refused().rows();

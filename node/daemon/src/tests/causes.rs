@@ -1,5 +1,5 @@
-//! Tests the answers of `trace` for each cause of "not synced" and "not applied". The fleet has real replicas
-//! and engines.
+//! Tests of what `trace` reports for each cause of "not synced" and "not applied", on a fleet of real replicas and
+//! engines.
 
 mod fleet;
 mod inject;
@@ -36,18 +36,18 @@ const CAUSES: [(&str, &str, &str, &str); 46] = [
     ("its hub does not answer", "Unknown", "HubCannotBeAsked", "did not answer in time"),
     ("it may have moved to a silent hub", "Unknown", "HubCannotBeAsked", "last connected to hub-eu"),
     ("everything was cut off", "Unknown", "HubCannotBeAsked", "an operator has cut the link"),
-    // The site does not want the change.
+    // The change is outside the site's interest.
     ("no profile names the app", "OutsideInterest", "NotWanted", "catalog/acme/pos"),
     ("another site's override", "OutsideInterest", "NotForThisSite", "sites/acme/store-2"),
     ("another namespace", "OutsideInterest", "NotForThisSite", "profiles/other"),
-    // The site holds the change, which has no effect.
+    // The site has stored the change, but it is invalidated.
     ("a checkpoint of a profile", "Durable", "VoidCheckpoint", "history of a Profile is kept"),
     ("written by a revoked hub", "Durable", "VoidRevoked", "revoked"),
     ("written by newer software", "Durable", "NeedsVersion", "schema version"),
     ("changed again", "Durable", "Superseded", "later change"),
     ("lost to a concurrent change", "Durable", "ConflictLost", "concurrent change"),
     ("deleted again", "Durable", "Deleted", "deleted after"),
-    // The site holds an effective change that does not concern its configuration.
+    // The site has stored a valid change that does not affect its configuration.
     ("the selector leaves it out", "Durable", "NotSelected", "does not select"),
     ("the profile is a draft", "Durable", "NotPublished", "Draft"),
     ("the override selects others", "Durable", "NotSelected", "the override"),

@@ -1,4 +1,4 @@
-//! A node's own records have the names and the encodings that `node/daemon/src/encodings.txt` shows.
+//! Golden test: node-local records keep the names and encodings listed in `node/daemon/src/encodings.txt`.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::start::fixed_settings::StartRecord;
 
 pub(crate) const TABLE: EncodingTable =
     EncodingTable { path: "node/daemon/src/encodings.txt", text: include_str!("../encodings.txt") };
-/// Records of expired tokens are not listed, so this one never expires.
+/// An access token record that never expires, because expired tokens are not listed.
 const ACCESS: &str = r#"{"user":"ci","roles":["operator@acme"],"minted":7,"expires":18446744073709551615,"by":"user/mia","at":"hubs"}"#;
 
 #[test]

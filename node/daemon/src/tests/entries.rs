@@ -1,4 +1,4 @@
-//! Tests of the store that programs of a site share with the fleet.
+//! Tests of the embedded store through which a site's applications share entries with the fleet.
 
 use driftless_api::{Backend as _, Operation};
 use driftless_identity::{hub_resource, hub_status_resource};
@@ -32,7 +32,7 @@ async fn what_a_program_keeps_reaches_the_hub_and_the_other_nodes_of_its_site() 
         comes_to_show(node, store, "tills/17", &till(2, "Hello")).await;
     }
 
-    // Two programs change the entry while they are apart.
+    // Two applications change the entry while partitioned.
     let by = || "ann".to_owned();
     let cut = Operation::Cut { peer: None, for_ms: None, by: by() };
     first.runtime().operate(cut).await.unwrap();
@@ -56,7 +56,7 @@ async fn what_a_program_keeps_reaches_the_hub_and_the_other_nodes_of_its_site() 
         assert_eq!(told, [(node, "Saturdays"), ("hub/hub-1", "a new sign"), (node, "opening day")]);
     }
 
-    // A node that stops ends its store, whoever still holds it. The entries are on its disk.
+    // Stopping a node closes its store even while handles exist. The entries stay on its disk.
     second.stop().await.unwrap();
     assert!(matches!(back.get::<Till>("tills/17").await, Err(Error::Closed)));
     hub.stop().await.unwrap();
@@ -104,7 +104,7 @@ async fn nothing_is_kept_in_a_fleet_while_one_of_its_hubs_does_not_know_entries(
     shop.put("tills/17", &till(2, "Hello"), "").await.unwrap();
     comes_to_show(&hub, &office, "tills/17", &till(2, "Hello")).await;
 
-    // A hub of the first release joins. Its status says nothing of entries.
+    // A hub of the first release joins; its status lacks the `entries` capability.
     let old = Author([7; 32]);
     let enrolment = hub_resource("hub-old", "default", &old);
     let fleet = Author(hub.runtime().identity().fleet.0);
@@ -121,7 +121,7 @@ async fn nothing_is_kept_in_a_fleet_while_one_of_its_hubs_does_not_know_entries(
         assert_eq!(store.get::<Till>("tills/17").await.unwrap(), Some(till(2, "Hello")), "it is still there");
     }
 
-    // Without that hub the fleet takes entries again.
+    // Once that hub is revoked, entries are accepted again.
     hub.runtime().revoke(json!({"key": old.to_string()}), "ann".to_owned()).await.unwrap();
     comes_to(&edge, move |node| node.replica.authority().is_revoked(&old)).await;
     shop.put("tills/17", &till(4, "Hello"), "").await.unwrap();

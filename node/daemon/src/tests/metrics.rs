@@ -1,4 +1,4 @@
-//! Tests of the metrics that real nodes serve, and of the rules, the dashboard and the page that name them.
+//! Tests of the metrics that real nodes serve, and of the alert rules, dashboard and documentation that refer to them.
 
 mod promql;
 mod scrape;
@@ -16,12 +16,12 @@ use self::promql::{Selector, grouped_by, selectors};
 use self::scrape::{Families, Family, scrape};
 use super::*;
 
-/// Accepts what Prometheus accepts.
+/// The `Accept` header that Prometheus sends.
 const OPEN_METRICS: &str = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2";
 /// Labels that Prometheus adds, and the label of a bucket.
 const ADDED: [&str; 3] = ["job", "instance", "le"];
 
-/// Two hubs, one of them gone, and an edge whose command fails. The hub knows two more sites.
+/// Test fleet of two hubs (one stopped), an edge whose hook fails, and two more sites without nodes.
 struct Fleet {
     dir: tempfile::TempDir,
     hub: Daemon,
@@ -95,7 +95,7 @@ impl Fleet {
         scrape(&self.edge, &self.dir.path().join("edge"), accept).await
     }
 
-    /// Scrapes a node until its text has lines that begin like these.
+    /// Scrapes a node until each of `lines` is the prefix of some line of the output.
     async fn shows(&self, is_hub: bool, lines: &[&str]) -> String {
         let mut positions = if is_hub { self.hub.runtime() } else { self.edge.runtime() }.positions();
         let mut last = String::new();
@@ -175,7 +175,7 @@ async fn operators_learn_what_a_fleet_lacks_and_every_rule_and_panel_finds_its_m
     let edge = edge.await;
     let open = [fleet.of_hub(OPEN_METRICS).await, fleet.of_edge(OPEN_METRICS).await];
     assert!(open.iter().all(|text| text.ends_with("# EOF\n")));
-    // Each of these panics if a family or a label set stands twice.
+    // Parsing panics if a metric family or a label set occurs twice.
     open.iter().for_each(|text| drop(Families::parse(text)));
     let hub_families = Families::parse(&hub);
     let edge_families = Families::parse(&edge);
@@ -216,7 +216,8 @@ fn has_plausible_values(hub: &Families, daemon: &Daemon) {
     assert!(pending > now - 600.0 && pending <= now);
 }
 
-/// The table in the docs holds every family with its labels and its help. A failure prints the whole table.
+/// Asserts that the table in the docs lists every metric family with its labels and help. A failure prints the expected
+/// table.
 fn the_table_is_true(all: &Families, hub: &Families, edge: &Families) {
     let row = |(name, family): (&String, &Family)| {
         let labels: BTreeSet<&str> = family.labels().filter(|label| *label != "le").collect();
@@ -233,7 +234,7 @@ fn the_table_is_true(all: &Families, hub: &Families, edge: &Families) {
     assert!(docs.contains(&table), "docs/OPERATING.md needs this table:\n{table}");
 }
 
-/// Returns the expressions of all alerts and panels, with the place of each.
+/// Returns the PromQL expressions of all alerts and dashboard panels, each with its location.
 fn expressions() -> Vec<(String, String)> {
     let mut found = vec![];
     let text = |value: &Value| value.as_str().unwrap().to_owned();

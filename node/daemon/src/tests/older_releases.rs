@@ -5,7 +5,8 @@ use driftless_identity::{hub_status_resource, operator_node_key};
 use super::*;
 use crate::enrolment::admission;
 
-/// Older hubs issue certificates of a site's operator without the node's key, so only their time can tell.
+/// Older hubs issue site operator certificates without the node's key, so a revocation can be matched only by issue
+/// time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_site_refuses_operator_certificates_without_a_node_key() {
     let dir = tempfile::tempdir().unwrap();

@@ -14,7 +14,7 @@ use crate::links::endpoint;
 
 const PING_EVERY: Duration = Duration::from_millis(200);
 
-/// Starts a run of the node, with a new boot and its existing key.
+/// Opens the node's QUIC endpoint as after a restart: with its existing key and a new writer epoch.
 fn run(identity: &NodeIdentity, boot: u8, address: SocketAddr) -> Endpoint {
     let socket = UdpSocket::bind(address).unwrap();
     let accepting = endpoint::Accepting::new(identity, &Default::default(), PING_EVERY).unwrap();
@@ -51,7 +51,7 @@ async fn the_next_run_of_a_killed_node_ends_its_connections_at_once_and_keeps_it
     for peer in &peers {
         connections.push(dial(peer, &identity, address).await);
     }
-    // The tasks that could say goodbye are gone.
+    // Kill the tasks, so that they cannot close the connections gracefully.
     tokio::task::spawn_blocking(move || first.shutdown_timeout(Duration::from_secs(5))).await.unwrap();
     let second = run(&identity, 2, address);
     tokio::spawn(accept(second));

@@ -1,4 +1,5 @@
-//! What a hub wants to hold: all content, and for certain what a site may run. It also keeps the quotas current.
+//! Derives a hub's desired content from the replica: all releases, with priority for those that a site may run. Also
+//! keeps the content quotas up to date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,23 +23,23 @@ use tokio::time::{Instant, sleep};
 use super::{RETRY, Wanted};
 use crate::Runtime;
 
-/// Shortest pause between two looks. A longer look is followed by four times its length.
+/// Minimum delay between two catalog scans. After a slow scan, the delay is four times its duration, up to a limit.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A hub's knowledge of where content is. A hub without content reads nothing but changed releases.
+/// A hub's incremental view of which namespaces have content. A hub without content reads only changed releases.
 #[derive(Clone, Default)]
 struct Catalog {
     follower: Follower,
     /// The namespaces that have blobs or releases with content.
     namespaces: BTreeSet<String>,
     quotas: Quotas,
-    /// The namespaces that could not be read in the last look, because of a damaged document for example.
+    /// Namespaces that the last scan could not read, for example because of a damaged document.
     unreadable: BTreeSet<String>,
-    /// The wishes of the last look. An unreadable namespace keeps its share of them.
+    /// The desired releases from the last scan, which are carried over for unreadable namespaces.
     wishes: Arc<Wishes>,
 }
 
-/// Follows the replica until the node stops.
+/// Follows the replica and publishes the hub's desired content, until the node stops.
 pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Option<Arc<Wanted>>>) {
     let blobs = &runtime.content().blobs;
     let mut positions = runtime.positions();
@@ -67,14 +68,14 @@ pub(crate) async fn follow(runtime: Runtime, api: Api, wanted: watch::Sender<Opt
         tokio::select! {
             grown = positions.changed() => if grown.is_err() { return },
             Ok(()) = blobs_changed.changed() => blobs_changed.mark_changed(),
-            // A repair need not move the position.
+            // A repair may not advance the log position, so poll while a namespace is unreadable.
             () = sleep(RETRY), if !catalog.unreadable.is_empty() => {}
         }
     }
 }
 
 impl Catalog {
-    /// Returns the wishes if they may have changed.
+    /// Scans the catalog and returns the desired releases, or `None` if nothing relevant has changed.
     async fn look(
         &mut self,
         api: &Api,
@@ -108,7 +109,7 @@ impl Catalog {
                 }
             };
             self.unreadable.remove(namespace);
-            // A push brings the blobs first. The hub then finds that it holds a release.
+            // A push uploads the blobs before it writes the release, so the hub may already store them.
             let is_here = |resource: &Value| {
                 let first = resource["spec"]["artifacts"].get(0).unwrap_or(&resource["spec"]);
                 let first =
@@ -131,7 +132,8 @@ impl Catalog {
         Ok(Some(wishes))
     }
 
-    /// Notes the quotas, and further namespaces with content. Returns whether a change may matter to the wishes.
+    /// Updates the quotas and the set of namespaces with content. Returns whether the desired releases may have
+    /// changed.
     fn take_changes(&mut self, held: &Held) -> Result<bool, StoreError> {
         let Some(changed) = self.follower.look(held).documents else {
             self.quotas = read_quotas(held)?;
@@ -170,9 +172,9 @@ impl Catalog {
     }
 }
 
-/// Orders the releases of one second by version, so that the later push can evict the earlier one at every hub.
+/// Orders releases created in the same second by version, so that every hub lets the later push evict the earlier one.
 ///
-/// A `creationTimestamp` has whole seconds, and releases of equal age never evict each other.
+/// `creationTimestamp` has a resolution of one second, and releases of equal age never evict each other.
 fn break_ties(releases: &mut [Release]) {
     let mut ordered: Vec<&mut Release> = releases.iter_mut().collect();
     // The length puts 1.9 before 1.10.

@@ -1,4 +1,4 @@
-//! Fetches missing blobs from peers, one at a time, so that each passes a link once.
+//! Fetching of missing blobs from peers, one at a time so that each blob crosses a link only once.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,32 +17,32 @@ use super::Wanted;
 use crate::links::blobs::{Link, Stream};
 use crate::links::random_fraction;
 
-/// Time for which a round fetches before the node plans again. A link stands still for a round trip in between.
+/// Time slice for fetching before the node plans again. The link is idle for one round trip between slices.
 const SLICE: Duration = Duration::from_secs(1);
-/// Least number of round trips in that time.
+/// Minimum length of a time slice in round trips, which keeps high-latency links busy.
 const SLICE_ROUND_TRIPS: u32 = 30;
-/// Longest wait until a peer allows a stream.
+/// Timeout for opening a stream to a peer.
 const OPENING: Duration = Duration::from_secs(10);
-/// First pause after a refusal; each further one is twice as long.
+/// Initial backoff after a failed fetch; doubles with each further failure.
 const REST_FIRST: Duration = Duration::from_secs(1);
-/// Longest pause for a busy peer, a failed stream, or a node of the same site.
+/// Maximum backoff for a busy peer, a failed stream, or a node of the same site that lacks the blob.
 const REST_SHORT: Duration = Duration::from_secs(15);
-/// Longest pause for a lack of room.
+/// Maximum backoff when there is no space for the blob.
 const REST_NO_ROOM: Duration = Duration::from_secs(60);
-/// Longest pause for a hub that lacks a blob. That hub announces the blob's arrival.
+/// Maximum backoff for a hub that lacks a blob. It can be long because the hub announces the blob's arrival.
 const REST_LONG: Duration = Duration::from_secs(300);
-/// Longest pause after wrong bytes, since each try costs a whole blob.
+/// Maximum backoff after a blob failed verification, since each attempt downloads it in full.
 const REST_WRONG: Duration = Duration::from_secs(3_600);
 
-/// What a node knows of its sources.
+/// State of blob fetching: the available sources, the open stream, and the backoff per source.
 #[derive(Default)]
 pub(super) struct Fetcher {
     wanted: Arc<Wanted>,
     links: BTreeMap<SessionId, Link>,
     open: Option<(SessionId, Source<Stream>)>,
-    /// The blob that the open stream was fetching when its time was over, and the size.
+    /// Id and size of the blob that the open stream was transferring when its time slice ended.
     unfinished: Option<(BlobId, u64)>,
-    /// The last refusal of a link, for one blob or for all.
+    /// Backoff after the last failure, per session and blob (`None` for all blobs).
     rests: BTreeMap<(SessionId, Option<BlobId>), Rest>,
 }
 
@@ -52,7 +52,7 @@ struct Rest {
     until: Instant,
 }
 
-/// A missing blob.
+/// A missing blob to fetch.
 struct Job {
     id: BlobId,
     size: Option<u64>,
@@ -60,7 +60,8 @@ struct Job {
 }
 
 impl Fetcher {
-    /// Takes the present wishes and links. New wishes may come with new holders, so all pauses end.
+    /// Updates the desired content and the links. If the desired releases changed, new sources may have them, so all
+    /// backoffs end.
     pub(super) fn take_news(&mut self, wanted: &Arc<Wanted>, links: BTreeMap<SessionId, Link>) {
         if self.wanted.wishes != wanted.wishes {
             let now = Instant::now();
@@ -72,7 +73,7 @@ impl Fetcher {
         self.links = links;
     }
 
-    /// Returns why the last tries brought nothing of a release.
+    /// Returns why the last attempts fetched nothing of a release, if they failed.
     pub(super) fn obstacle(&self, holding: &Holding) -> Option<Obstacle> {
         if self.links.is_empty() {
             return Some(Obstacle::Waits("the node has no link to a peer that serves content".to_owned()));
@@ -85,12 +86,13 @@ impl Fetcher {
         no_room.copied().or_else(|| rests.iter().copied().collect::<Option<Vec<_>>>()?.pop()).cloned()
     }
 
-    /// Returns the first end of a pause after the last try.
+    /// Returns the earliest time after `tried` at which a backoff ends.
     pub(super) fn next_try(&self, tried: Instant) -> Option<Instant> {
         self.rests.values().map(|rest| rest.until).filter(|until| *until > tried).min()
     }
 
-    /// Fetches for a short time, in the order of the releases. Returns false if there was nothing to try.
+    /// Fetches missing blobs for one time slice, in the order of `holdings`. Returns `false` if there was nothing to
+    /// attempt.
     pub(super) async fn fetch(
         &mut self,
         content: &Content,
@@ -120,19 +122,20 @@ impl Fetcher {
                     Err(error) => self.note_refusal(session, job.id, &error),
                 }
             }
-            // A manifest may have named further blobs, and they go before those of the next release.
+            // A fetched manifest may reference further blobs, which take priority over the next release.
             if has_grown {
                 return true;
             }
         }
         if until.is_none() {
-            // The peer gets its place back.
+            // Closing the stream frees a serving slot at the peer.
             self.open = None;
         }
         until.is_some()
     }
 
-    /// Returns the link to ask: one within the site, or else one to a hub that says that it holds the release.
+    /// Picks the session to fetch a blob from. Prefers nodes of the site, then hubs that advertise the release, then
+    /// low latency.
     fn source(&self, holding: &Holding, id: &BlobId) -> Option<SessionId> {
         let now = Instant::now();
         let ready = self
@@ -204,7 +207,7 @@ impl Fetcher {
                 (Some(id), Obstacle::NoRoom(error.to_string()), REST_NO_ROOM)
             }
             FetchError::Store(_) => {
-                tracing::warn!(%peer, digest = %id.digest, %error, "a blob came wrong, and the node dropped it");
+                tracing::warn!(%peer, digest = %id.digest, %error, "a fetched blob failed verification and was discarded");
                 (Some(id), waits(), REST_WRONG)
             }
         };

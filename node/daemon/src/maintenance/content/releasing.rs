@@ -1,6 +1,6 @@
-//! Makes the releases that the `releaseFrom` of apps asks for.
+//! Automatic creation of releases for pushed image tags that match an app's `releaseFrom`.
 //!
-//! Only the hub that took a tag makes its release. That hub holds the blobs, and no two hubs race.
+//! Only the hub to which a tag was pushed creates its release: that hub has the blobs, and no two hubs race.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::RETRY;
 use crate::Runtime;
 
-/// Shortest pause between two looks. A longer look is followed by four times its length.
+/// Minimum delay between two scans. After a slow scan, the delay is four times its duration, up to a limit.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The `releaseFrom` of one app.
@@ -39,7 +39,7 @@ struct Policy {
 
 type Policies = BTreeMap<Document, Arc<Policy>>;
 
-/// Runs until the hub stops.
+/// Creates releases for matching tags whenever apps, tags or blobs change, until the hub stops.
 pub(crate) async fn follow(runtime: Runtime) {
     let (mut positions, mut pushes) = (runtime.positions(), runtime.content().repositories.last());
     let mut blobs = runtime.content().blobs.changes();
@@ -75,7 +75,7 @@ pub(crate) async fn follow(runtime: Runtime) {
     }
 }
 
-/// Reads the policies of the apps that have changed, or whose releases have. Returns whether there was such a policy.
+/// Reloads the `releaseFrom` policies of apps that changed or whose releases changed. Returns whether any was reloaded.
 fn update(replica: &Replica, follower: &mut Follower, policies: &mut Policies) -> Result<bool, StoreError> {
     let app_of = |document: &Document| match document.kind() {
         Kind::App => Some(document.clone()),
@@ -102,7 +102,7 @@ fn update(replica: &Replica, follower: &mut Follower, policies: &mut Policies) -
     Ok(policies.len() > unchanged)
 }
 
-/// Makes the missing releases. Returns the images that get none, each with the reason.
+/// Creates the missing releases. Returns the reason for each image whose release could not be created.
 async fn make_releases(runtime: &Runtime, policies: Policies) -> BTreeMap<String, String> {
     let own = runtime.clone();
     let wanted = on_disk(move || {
@@ -116,7 +116,7 @@ async fn make_releases(runtime: &Runtime, policies: Policies) -> BTreeMap<String
             Ok(wanted) => runtime.owner.write_async(move |node| write(&mut node.replica, wanted, &by)).await,
             Err(why) => Ok(Err(why)),
         };
-        // The owner reports why it stops.
+        // The writer thread logs why it stopped.
         if let Ok(Err(why)) = made {
             obstacles.insert(image, why);
         }
@@ -124,7 +124,7 @@ async fn make_releases(runtime: &Runtime, policies: Policies) -> BTreeMap<String
     obstacles
 }
 
-/// A release to make.
+/// A release that is ready to be written.
 struct Wanted {
     document: Document,
     release: Release,
@@ -161,7 +161,8 @@ impl Policy {
         })
     }
 
-    /// Returns each image of this hub that lacks its release, with that release or the reason why there is none.
+    /// Returns each matching image pushed to `hub` that has no release yet, with the release to create or the reason
+    /// why it cannot be.
     fn wanted(&self, content: &Content, hub: &str) -> Vec<(String, Result<Wanted, String>)> {
         let mut wanted = vec![];
         for repository in names_of(self.app.namespace(), &self.image) {
@@ -211,7 +212,7 @@ impl Policy {
         let metadata = json!({"name": document.name(), "namespace": document.namespace()});
         let release =
             Release::read(&json!({"metadata": metadata, "spec": spec})).ok_or("it gives no valid release")?;
-        // A release never gets further artifacts, so it has to wait for its signature.
+        // A release's artifacts are immutable, so it cannot be created before its signature has arrived.
         match self.keys.as_ref().map(|keys| keys.check(&release, &content.blobs, now_ms())) {
             None | Some(Ok(Verdict::Signed)) => Ok(Wanted { document, release, spec }),
             Some(Ok(Verdict::Open)) => Err("the hub is still fetching its signatures".to_owned()),

@@ -1,4 +1,5 @@
-//! A fleet in one process: real replicas and engines, each behind its owner. Tasks carry the frames.
+//! An in-process fleet of real replicas and engines, each with its writer thread, connected by tasks that forward
+//! frames.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,11 +28,11 @@ pub(super) const EU: u16 = 1;
 pub(super) const US: u16 = 2;
 pub(super) const STORE_1: u16 = 11;
 pub(super) const STORE_2: u16 = 12;
-/// Time limit for every expected event.
+/// Timeout for every wait.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(20);
 const LOOK_AGAIN: std::time::Duration = std::time::Duration::from_millis(5);
 
-/// Nodes by key number.
+/// An in-process test fleet, with nodes indexed by the number of their test key.
 pub(super) struct Fleet {
     members: BTreeMap<u16, Member>,
     links: Vec<Link>,
@@ -51,7 +52,7 @@ struct Speaker {
     positions: watch::Receiver<u64>,
 }
 
-/// A connection. Each end has a session, and a gate for the frames that it sends.
+/// An in-memory connection. Each end has a session, and a gate that can hold back its outgoing frames.
 struct Link {
     ends: [(u16, SessionId, watch::Sender<bool>); 2],
 }
@@ -107,7 +108,7 @@ impl Fleet {
         tokio::time::timeout(PATIENCE, agreeing).await.expect("each node gets the events of the other");
     }
 
-    /// Waits until a hub has no session with an edge, if the cause requires it.
+    /// Waits until a hub has no session with an edge, if the injected `cause` implies that.
     pub(super) async fn gone(&self, edge: u16, hub: u16, cause: &str) {
         let stays = [
             "sent and not acknowledged",
@@ -206,7 +207,7 @@ impl Fleet {
         }
     }
 
-    /// Ends the connection of two nodes as a transport does.
+    /// Closes the connection between two nodes as if the transport had failed.
     pub(super) async fn lose(&self, a: u16, b: u16, reason: &'static str) {
         for link in self.links.iter().filter(|link| link.ends.iter().all(|(key, ..)| [a, b].contains(key))) {
             for (key, session, _) in &link.ends {
@@ -216,7 +217,7 @@ impl Fleet {
         }
     }
 
-    /// Lets `from` send bytes that are no frame.
+    /// Delivers an undecodable frame from `from` to `to`.
     pub(super) async fn garble(&self, from: u16, to: u16) {
         let link = self.links.iter().find(|link| link.ends.iter().all(|(key, ..)| [from, to].contains(key)));
         let (_, session, _) = link.unwrap().ends.iter().find(|(key, ..)| *key == to).unwrap();
@@ -278,8 +279,8 @@ impl Fleet {
         Api::new(backend)
     }
 
-    /// Traces a change at `hub-eu` until the answer for a site is as expected. After a timeout, the last
-    /// answer is the error.
+    /// Polls a change's trace at `hub-eu` until the result for a site is as expected. On timeout, returns the last
+    /// result as the error.
     pub(super) async fn trace_until(
         &self,
         change: &ChangeName,
@@ -306,7 +307,7 @@ impl Fleet {
     }
 }
 
-/// Carries the frames of one end, while its gate is open, until either end has ended.
+/// Forwards one end's frames while its gate is open, until either end closes.
 async fn carry_frames(
     mut outgoing: mpsc::Receiver<Outgoing>,
     mut gate: watch::Receiver<bool>,

@@ -1,4 +1,4 @@
-//! Causes of missing synchronisation, created in a test fleet.
+//! Fault injection: sets up each cause of a change not reaching a site in a test fleet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ fn at(change: ChangeName, site: (&'static str, &'static str)) -> Question {
     (change, site.0, site.1)
 }
 
-/// Creates a cause in an empty fleet.
+/// Sets up the named cause in an empty fleet, and returns the change and site to trace.
 pub(super) async fn inject(fleet: &mut Fleet, cause: &str) -> Question {
     match cause {
         "sent and not acknowledged"

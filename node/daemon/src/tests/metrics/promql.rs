@@ -1,10 +1,10 @@
-//! The metrics and labels that an expression of PromQL names.
+//! Extraction of the metrics and labels that a PromQL expression refers to.
 
 /// A metric with its matchers.
 #[derive(Debug, PartialEq)]
 pub(super) struct Selector {
     pub(super) metric: String,
-    /// Labels, each with the values that the expression names. A variable of the dashboard names none.
+    /// Label matchers, each with its literal values; none for a dashboard variable.
     pub(super) matchers: Vec<(String, Vec<String>)>,
 }
 

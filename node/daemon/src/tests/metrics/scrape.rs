@@ -1,4 +1,4 @@
-//! A scrape over HTTPS, and the text as families and samples.
+//! Scraping a node over HTTPS, and parsing the output into metric families and samples.
 
 use driftless_identity::{ClientPem, read_kubeconfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
