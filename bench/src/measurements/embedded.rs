@@ -1,6 +1,7 @@
-//! The embedded store beside redb and automerge, at the same work in one run.
+//! Compares the embedded store with redb and automerge on the same workload.
 //!
-//! Every entry is a till with three fields, in one table. Redb keeps it as JSON, and decodes it on each read.
+//! Every entry is a point-of-sale till with three fields, in one table. redb stores it as JSON and decodes it on each
+//! read.
 
 pub(crate) mod memory;
 mod merges;
@@ -17,7 +18,7 @@ use self::operations::{Redb, load};
 use crate::options::Options;
 use crate::report::{Section, Table};
 
-/// Writes of one transaction while a store is loaded.
+/// Number of writes per transaction while loading a store.
 const BATCH: u64 = 64;
 const SPACE: &str = "shop";
 
@@ -28,7 +29,7 @@ struct Till {
     is_open: bool,
 }
 
-/// Returns the value of an entry. All fields but one differ between rounds.
+/// Returns the value of entry `number` in `round`. All fields but one differ between rounds.
 fn till(number: u64, round: u64) -> Till {
     let greeting = format!("Good evening from till {}", (number + round) % 1_000);
     Till { replicas: number + round, greeting, is_open: true }
@@ -42,7 +43,7 @@ fn tills(store: &Store) -> StoreTable<Till> {
     store.space(SPACE).table("tills")
 }
 
-/// One figure of the store at one size, and the figure that it is compared with.
+/// One measurement of the embedded store at one size, with its baseline if there is one.
 struct Row {
     what: String,
     own: f64,
@@ -55,7 +56,7 @@ impl Row {
     }
 }
 
-/// Measures a table of one size, then one of ten times that size.
+/// Measures the store at two table sizes, a factor of ten apart.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let entries = options.size(500, 100_000);
     let [small, large] = [entries, entries * 10].map(|entries| at_size(options, entries));
@@ -110,7 +111,7 @@ fn at_size(options: &Options, entries: u64) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Returns the seconds that some work takes.
+/// Runs `work` and returns the elapsed seconds.
 fn timed(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     let started = Instant::now();
     work()?;

@@ -1,14 +1,14 @@
-//! The disk writes caused by a site's reports: bytes written for each byte of event, and the number of syncs. The
-//! measurement excludes an edge's other work, such as rendering or fetching.
+//! Write amplification of a site's reports: bytes written to disk per byte of event, and the number of fsyncs. An
+//! edge's other work, such as rendering or fetching, is excluded.
 //!
-//! The written bytes are those that the process passed to the kernel (`wchar` in `/proc/self/io`). Each sync adds one
-//! block, because the next write starts in a block that is already written. The table also shows the kernel's own
-//! count (`write_bytes`). With large folios, that count includes a whole folio for a single changed byte.
+//! Bytes written are those that the process passed to the kernel (`wchar` in `/proc/self/io`), plus one block per
+//! fsync, because the next write starts in a block that was already written. The table also shows the kernel's own
+//! count (`write_bytes`), which with large folios includes a whole folio for a single changed byte.
 //!
-//! If the directory has its own device, the table shows the bytes that the device took. They include the file
+//! If the directory has its own block device, the table also shows the bytes written to the device, including the file
 //! system's journal.
 //!
-//! Syncs are counted between the replica and its store, which makes one `fdatasync` for each.
+//! Fsyncs are counted at the interface between the replica and its store, which calls `fdatasync` once for each.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -23,28 +23,29 @@ use crate::options::Options;
 use crate::report::{Section, Table};
 use crate::rig::process::{Written, written};
 
-/// Events of the day.
+/// Number of events per simulated day.
 const EVENTS: usize = 1_000;
-/// Machines of the site, which change in turn.
+/// Number of machines at the site, changed round-robin.
 const MACHINES: usize = 20;
-/// Machines in one burst. Each burst is one report, signed and flushed together.
+/// Burst sizes to measure, in events. Each burst is one report, signed and fsynced together.
 const BURSTS: [usize; 3] = [50, 20, 5];
-/// Most bytes that may be written for each byte of event.
+/// Maximum allowed write amplification: bytes written per byte of event.
 const TIMES_MAX: f64 = 20.0;
-/// Bytes of a block of the file system.
+/// File system block size.
 const BLOCK_BYTES: u64 = 4_096;
-/// Most syncs a minute for an idle edge.
+/// Maximum allowed fsyncs per minute for an idle edge.
 const IDLE_SYNCS_MAX: f64 = 2.0;
-/// Days before the measured one. They make checkpoints due, and covered events that the store can drop.
+/// Warm-up days before the measured one, so that checkpoints become due and the store has compacted events to drop.
 const DAYS_BEFORE: usize = 3;
 
-/// Simulates a day for each size of burst.
+/// Simulates a day for each burst size.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let about = format!(
         "an edge with {MACHINES} machines that change {EVENTS} times a day, evenly in bursts, after {DAYS_BEFORE} such days; settled as a daemon does",
     );
     let mut section = Section::new(options.section("flash"), about);
-    // The limits apply to sled, the engine for edges on flash memory. redb writes more, and suits other nodes.
+    // The limits apply only to sled, the engine for edges on flash memory. redb writes more and is meant for other
+    // nodes.
     let judged = options.store.unwrap_or_default() == StoreEngine::Sled;
     let columns = [
         "bytes of events",
@@ -76,7 +77,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// The results of one day.
+/// Disk writes and fsyncs during one simulated day.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Day {
     event_bytes: u64,
@@ -84,7 +85,7 @@ struct Day {
     syncs: u64,
     idle_syncs: u64,
     idle_minutes: u64,
-    /// `None` if the directory has no device, as in memory.
+    /// Bytes written to the block device, or `None` if the directory has none, as on tmpfs.
     device_bytes: Option<u64>,
 }
 
@@ -137,16 +138,16 @@ fn day(options: &Options, burst: usize) -> anyhow::Result<Day> {
             day.idle_minutes += 1;
         }
     }
-    // This flush writes the data that the store still buffers.
+    // Include the data that the store still buffers.
     edge.flush_store()?;
     day.written = written(std::process::id())?.since(written_before);
     day.device_bytes = device_bytes(scratch.path())?.zip(device_before).map(|(after, before)| after - before);
     Ok(day)
 }
 
-/// Returns the bytes that the device of a directory has taken so far, from all processes.
+/// Returns the total bytes written so far, by all processes, to the block device that contains `dir`.
 fn device_bytes(dir: &Path) -> anyhow::Result<Option<u64>> {
-    /// The kernel counts in sectors of this size on every device.
+    /// The kernel's sector unit, which is the same for every device.
     const SECTOR_BYTES: u64 = 512;
     rustix::fs::syncfs(File::open(dir)?)?;
     let device = dir.metadata()?.dev();
@@ -155,17 +156,17 @@ fn device_bytes(dir: &Path) -> anyhow::Result<Option<u64>> {
     let Ok(text) = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")) else {
         return Ok(None);
     };
-    // The fields are reads, merged reads, sectors and milliseconds, and then four such fields for writes.
+    // The fields are reads, merged reads, sectors and milliseconds, followed by the same four for writes.
     let sectors = text.split_whitespace().nth(6).map(str::parse::<u64>).transpose()?;
     Ok(sectors.map(|sectors| sectors * SECTOR_BYTES))
 }
 
-/// A store that counts its waits for the device.
+/// A store wrapper that counts the flushes that need an fsync.
 #[derive(Debug)]
 struct Counting<S> {
     store: S,
     syncs: u64,
-    /// Whether the store holds changes that a flush would write.
+    /// Whether there are changes since the last flush.
     unflushed: bool,
 }
 

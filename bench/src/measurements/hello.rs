@@ -1,5 +1,5 @@
-//! Frames that two nodes exchange above QUIC when a session opens. One pair is a hub and an edge in sync. The other
-//! pair is two hubs with some different scopes. Real engines run, and the test carries their frames.
+//! Size of the handshake frames that two nodes exchange over QUIC when a session opens, for a hub and an edge in sync
+//! and for two hubs that differ in some scopes. Real engines run, and the benchmark passes their frames between them.
 
 use anyhow::ensure;
 use driftless_core::name::{Document, Kind};
@@ -11,7 +11,7 @@ use crate::report::{Section, Table};
 use crate::rig::pair::{Exchange, NAMESPACE, Other, Pair};
 use crate::rig::workload;
 
-/// Measures greetings with few and with many documents and scopes.
+/// Measures handshakes with few and with many documents and scopes.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let about = "frames that two nodes exchange when a session opens, the events themselves left out";
     let mut section = Section::new("hello", about);
@@ -34,7 +34,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Measures two hubs of a fleet with many scopes, after one hub has changed some of them.
+/// Measures the handshake of two hubs with `sites` sites, for each number of differing scopes in `differing`.
 fn hubs(sites: usize, differing: &[usize]) -> anyhow::Result<Table> {
     let mut pair = Pair::hubs_of(sites);
     let columns = ["to one hub, B", "to the other, B", "both ways per scope that differs, B", "round trips"];
@@ -52,10 +52,10 @@ fn hubs(sites: usize, differing: &[usize]) -> anyhow::Result<Table> {
     Ok(table)
 }
 
-/// Changes one document for each of a number of sites at one hub, and lets the hubs greet each other.
+/// Changes one document in each of `scopes` site scopes at one hub, and then runs the handshake between the hubs.
 fn differ(pair: &mut Pair, sites: usize, scopes: usize, round: usize) -> anyhow::Result<Exchange> {
     for number in 0..scopes {
-        // The sites are far apart, so that they share as little as possible.
+        // Spread the sites out, so that their names share as little as possible.
         let site = Document::new(Kind::Site, NAMESPACE, &crate::rig::fleet::site(number * (sites / scopes)))?;
         let labels = json!({"metadata": {"labels": {"wave": round.to_string()}}});
         let change = ChangeRequest::MergePatch(labels);

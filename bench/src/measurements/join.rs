@@ -1,5 +1,5 @@
-//! An empty edge that joins over a thin link. A hub runs in its own process, and a real edge in this one. A relay
-//! between them limits the rate to that of the link.
+//! Initial sync of an empty edge over a slow link. The hub runs in its own process, a real edge runs in this one, and a
+//! relay between them limits the rate.
 
 pub(crate) mod corpus;
 pub(crate) mod imports;
@@ -17,17 +17,17 @@ use crate::rig::fleet::{Hub, join_edge};
 use crate::rig::progress::Progress;
 use crate::rig::relay::{Link, Relay};
 
-/// The simulated link.
+/// Bandwidth and one-way latency of the simulated link.
 const LINK: Link = Link { kbit_per_second: 50, latency: Duration::from_millis(60) };
-/// Pause between two checks of the edge.
+/// Interval at which the edge's progress is polled.
 const LOOK: Duration = Duration::from_millis(100);
-/// Longest time for a join.
+/// Timeout for the initial sync.
 const PATIENCE: Duration = Duration::from_secs(3_600);
-/// Most bytes that an event and a signature group may cost besides their content.
+/// Overhead budget per event, in bytes. `GROUP_BYTES` is the budget per signature group.
 const EVENT_BYTES: f64 = 20.0;
 const GROUP_BYTES: f64 = 64.0;
 
-/// Measures an empty edge that joins a hub with ten thousand documents for it.
+/// Measures an empty edge that joins a hub and must fetch ten thousand documents.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     tokio::runtime::Runtime::new()?.block_on(run(options))
 }
@@ -96,7 +96,7 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Returns the number of events that an edge holds, of its configuration and of the catalog.
+/// Returns the number of configuration events and of catalog events that the edge stores.
 async fn held(edge: &Daemon) -> anyhow::Result<(u64, u64)> {
     let held = edge.runtime().owner.read_async(|node| {
         let events = |scope: &Scope| node.replica.vector(scope).events();

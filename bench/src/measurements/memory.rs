@@ -12,26 +12,26 @@ use crate::rig::ask::{ANY, edge_options};
 use crate::rig::fleet::{Hub, Program, site, wait_events, wait_in_sync};
 use crate::rig::process::{cpu_seconds, resident};
 
-/// Profiles of 1 KB that every node holds.
+/// Number of 1 KB profiles that every node stores.
 const PROFILES: usize = 1_000;
 const MIB: f64 = (1 << 20) as f64;
 const KIB: f64 = 1024.0;
 
-/// Measures each process at rest: first the hub without edges, and then with them.
+/// Measures each process while idle: first the hub without edges, then with them.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     tokio::runtime::Runtime::new()?.block_on(run(options))
 }
 
 async fn run(options: &Options) -> anyhow::Result<Section> {
     let edges = options.edges.unwrap_or(options.size(2, 50)).max(1);
-    // An idle node settles its log in this time, and the allocator returns the freed memory.
+    // Time for an idle node to flush its log to segments, and for the allocator to return freed memory.
     let quiet = options.size(Duration::from_millis(500), Duration::from_secs(30));
     let dir = options.scratch()?;
     let program = options.program()?;
     let hub_dir = dir.path().join("hub-1");
     let edge_dir = |number| dir.path().join(site(number));
 
-    // All edges join first. The baseline then includes the data that a hub keeps for a disconnected edge.
+    // Enrol all edges first, so that the baseline includes what a hub keeps for a disconnected edge.
     let mut hub = Hub::start(&hub_dir).await?;
     let events = hub.make(PROFILES).await?;
     for number in 0..edges {

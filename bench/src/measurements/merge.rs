@@ -1,4 +1,4 @@
-//! Events merged per second, and the bytes of an event in the log.
+//! Merge throughput in events per second, and the size of an event in the log.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,16 +18,16 @@ use crate::rig::workload;
 
 /// Bytes of an Ed25519 signature.
 const SIGNATURE_BYTES: f64 = 64.0;
-/// Bytes of log merged at a time, as in a sync.
+/// Bytes of log merged per commit, as during replication.
 const CHUNK_BYTES: usize = 64 << 10;
 const HUBS: [(&str, u16); 2] = [("hub-1", 1), ("hub-2", 2)];
 
-/// One kind of history to merge.
+/// Parameters of one history to merge: signature group size and concurrency.
 struct Shape {
     name: &'static str,
-    /// Events that share a signature.
+    /// Number of events per signature.
     group: usize,
-    /// Hubs that write concurrently, without seeing each other's events.
+    /// Number of hubs that write concurrently, without seeing each other's events.
     branches: usize,
     profiles: usize,
 }
@@ -73,10 +73,10 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Events to merge, and the replica state to merge them into.
+/// A generated history: the events to merge, and the base replica to merge them into.
 struct History {
     base: Replica<MemoryStore>,
-    /// The log of each branch in chunks, with the branches in turn.
+    /// The branches' logs in chunks, interleaved round-robin.
     chunks: Vec<Vec<Arc<[u8]>>>,
     events: u64,
 }
@@ -118,8 +118,8 @@ impl History {
         Ok(Self { base, chunks, events })
     }
 
-    /// Merges everything into a new replica, several times. It returns events per second, and microseconds of CPU per
-    /// event.
+    /// Merges all chunks into a new replica `rounds` times. Returns samples of events per second and of CPU
+    /// microseconds per event.
     fn rates<S: Store>(
         &self,
         rounds: usize,
@@ -135,13 +135,13 @@ impl History {
             let mut accepted = 0;
             for chunk in &self.chunks {
                 let merged = replica.merge(chunk)?;
-                ensure!(merged.wanted.is_empty() && merged.refused.is_empty(), "every chunk can be taken");
+                ensure!(merged.wanted.is_empty() && merged.refused.is_empty(), "a chunk was refused or has missing dependencies");
                 accepted += merged.accepted;
                 replica.commit()?;
             }
             rates.push(accepted as f64 / started.elapsed().as_secs_f64());
             costs.push((thread_cpu_seconds() - cpu) * 1e6 / accepted as f64);
-            ensure!(accepted == self.events, "{accepted} of {} events were taken", self.events);
+            ensure!(accepted == self.events, "{accepted} of {} events were accepted", self.events);
         }
         Ok((rates.into_iter().collect(), costs.into_iter().collect()))
     }

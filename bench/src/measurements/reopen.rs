@@ -1,4 +1,4 @@
-//! Reopening a store that holds the events of many sites.
+//! Time and memory to reopen a store that contains the events of many sites.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -17,15 +17,15 @@ use crate::report::{Section, Table};
 use crate::rig::process::{resident, thread_cpu_seconds};
 use crate::rig::progress::Progress;
 
-/// Machines of a site. Each report changes all of them, under one signature.
+/// Number of machines per site. Each report changes all of them, under one signature.
 const MACHINES: usize = 10;
-/// Reports of each site. Fleets of every size therefore have equal numbers of events per document.
+/// Number of reports per site. It is fixed, so that fleets of every size have the same number of events per document.
 const REPORTS: usize = 100;
-/// The key number of the hub. Sites have the numbers above.
+/// Index of the hub's test key. Sites use the following indices.
 const HUB: u16 = 1;
 const MIB: f64 = (1 << 20) as f64;
 
-/// Fills stores, and opens each in fresh processes.
+/// Fills stores of several sizes, and opens each in fresh processes.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let sizes = options.size(vec![2_000], vec![100_000, 1_000_000]);
     let about = format!(
@@ -87,9 +87,9 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// The cost of rewriting a store.
+/// Step durations and resulting size of a full store rewrite (compaction).
 struct Anew {
-    /// The time of each step, during which the store's owner does nothing else.
+    /// Duration of each step, during which the writer thread would be blocked.
     steps_ms: Vec<f64>,
     disk_bytes: f64,
 }
@@ -106,7 +106,7 @@ fn write_anew(dir: &Path) -> anyhow::Result<Anew> {
     Ok(Anew { steps_ms, disk_bytes: store.space().disk_bytes as f64 })
 }
 
-/// Opens a store in this process and returns the cost. Child processes call this function.
+/// Opens a store in this process and returns its timings and memory as JSON. Runs in a child process.
 pub(crate) fn open(dir: &Path) -> anyhow::Result<Value> {
     let started = Instant::now();
     let store = DiskStore::open(dir, DiskOptions::default())?;
@@ -136,7 +136,7 @@ fn open_elsewhere(dir: &Path) -> anyhow::Result<Value> {
     crate::rig::ask::asked(["reopen".as_ref(), dir.as_os_str()])
 }
 
-/// The cost of filling a store.
+/// Throughput and resource use of filling a store.
 struct Filled {
     events: u64,
     rate: f64,
@@ -148,16 +148,16 @@ struct Filled {
     disk_bytes: f64,
 }
 
-/// A site that reports to the hub.
+/// An in-memory site replica that generates reports for the hub.
 struct Reporter {
     number: usize,
     scope: Scope,
     replica: Replica<MemoryStore>,
-    /// The position in the site's log up to which the hub has taken it.
+    /// Position in the site's log up to which records have been delivered to the hub.
     carried: u64,
 }
 
-/// Fills a store. Sites report all their machines in turn, until each has sent its number of reports.
+/// Fills a hub's store: the sites take turns reporting all their machines, until each has sent `REPORTS` reports.
 fn fill(dir: &Path, options: &DiskOptions, sites: usize) -> anyhow::Result<Filled> {
     let names: Vec<String> = (0..sites).map(crate::rig::fleet::site).collect();
     let keys = HUB + 1..;
@@ -209,7 +209,7 @@ fn fill(dir: &Path, options: &DiskOptions, sites: usize) -> anyhow::Result<Fille
     })
 }
 
-/// Sites whose reports the hub commits with one flush.
+/// Number of site reports that the hub commits with one fsync.
 const REPORTS_PER_COMMIT: usize = 16;
 
 impl Reporter {
@@ -226,7 +226,7 @@ impl Reporter {
         Ok(Self { number, scope, carried: replica.position(), replica })
     }
 
-    /// Reports all machines, and returns the new records.
+    /// Writes a report for all machines, and returns the new log records.
     fn report(&mut self, round: usize) -> anyhow::Result<Vec<std::sync::Arc<[u8]>>> {
         for index in 0..MACHINES {
             let document = machine(self.number, index);

@@ -1,5 +1,5 @@
-//! Real histories of configuration repositories, replayed as concurrent edits. The measurement checks that replicas
-//! converge, and compares automatic merges with those that people made.
+//! Replays real histories of configuration repositories as concurrent edits, checks that replicas converge, and
+//! compares the automatic merges with the repositories' manual merges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -86,7 +86,8 @@ fn table_of_values() -> Table {
     )
 }
 
-/// Delivers the events of every file in random orders to replicas, and compares the results.
+/// Delivers each file's events to replicas in `orders` random orders, checks that they converge, and returns the table
+/// row.
 fn converge(trace: &Trace, orders: usize) -> anyhow::Result<Vec<Option<f64>>> {
     let files = by_file(trace.events.iter().map(Arc::as_ref));
     let expected = files.values().map(|events| rebuilt(events)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -126,7 +127,8 @@ fn by_file<'t>(events: impl Iterator<Item = &'t Event>) -> BTreeMap<&'t Document
     files
 }
 
-/// Applies events one by one, as a replica does. It counts the events that arrive out of order and force a rebuild.
+/// Applies events one by one, as a replica does. Returns the state, and the number of out-of-order events that forced a
+/// rebuild.
 fn deliver(events: &[&Event]) -> anyhow::Result<(DocumentState, usize)> {
     let mut state = DocumentState::new();
     let mut rebuilds = 0;
@@ -143,24 +145,24 @@ fn rebuilt(events: &[&Event]) -> anyhow::Result<DocumentState> {
     Ok(DocumentState::rebuild(events.iter().map(|event| (*event, Effect::Effective)))?)
 }
 
-/// The comparison of one automatic merge with the person's merge.
+/// Differences between one automatic merge and the manual merge of the same file.
 struct Judged {
     conflicts: usize,
-    /// Conflicts in which every value is a list.
+    /// Number of conflicts in which every value is a list.
     lists: usize,
     differing: usize,
-    /// Different values without a reported conflict.
+    /// Paths that differ although no conflict is reported, with the cause of each.
     silent: Vec<(String, Cause)>,
 }
 
-/// The reason why a person's merge differs from the automatic one.
+/// Why a value in a manual merge differs from the automatic merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// The person wrote a value that neither side had.
+    /// The manual merge has a value that neither side had.
     New,
-    /// Only one side changed the value, and the person undid that change.
+    /// Only one side changed the value, and the manual merge reverted that change.
     Undone,
-    /// The difference has another cause, which needs an explanation.
+    /// Any other cause, which needs investigating.
     Other,
 }
 
@@ -232,7 +234,7 @@ fn causes(judged: &[Judged]) -> Vec<Option<f64>> {
     ]
 }
 
-/// Writes every silent difference to a file beside the results.
+/// Writes every difference without a reported conflict to a TSV file in the results directory.
 fn write_silent(out: Option<&Path>, name: &str, merges: &[Merge], judged: &[Judged]) -> anyhow::Result<()> {
     let Some(out) = out else { return Ok(()) };
     let mut text = String::new();

@@ -1,7 +1,7 @@
-//! Configurations of many sites: resolving, explaining, and the impact of a changed profile.
+//! Cost of resolving and explaining the configurations of many sites, and of computing a profile change's impact.
 //!
-//! The measurement calls the functions directly, on documents in memory, without a store or an API. It uses one
-//! thread, except for the blast radius, which uses as many as the API does.
+//! The functions are called directly on in-memory documents, without a store or an API. Everything runs on one thread,
+//! except the impact computation, which uses as many threads as the API does.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -19,13 +19,13 @@ use crate::report::Section;
 use crate::report::samples::Samples;
 use crate::rig::process::resident;
 
-/// Paths that each profile sets.
+/// Number of paths that each profile sets.
 const PATHS: usize = 20;
 const CLASSES: usize = 9;
 const COUNTRIES: usize = 20;
 const MIB: f64 = (1 << 20) as f64;
 
-/// Resolves, explains and compares in a namespace of many sites, profiles and overrides.
+/// Times resolution, `why` and impact analysis in a namespace with many sites, profiles and overrides.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let (sites, profiles, overrides) = options.size((300, 100, 100), (10_000, 100, 1_000));
     let before_bytes = resident(std::process::id())?.own as f64;
@@ -87,7 +87,7 @@ fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// The impact of one changed value in a profile.
+/// Size and computation time of the impact of changing one value in a profile.
 struct Change {
     touched: usize,
     changed: usize,
@@ -136,7 +136,7 @@ impl Change {
 
 type Objects = Vec<(String, Value)>;
 
-/// A namespace in memory.
+/// An in-memory namespace of generated sites, profiles and overrides.
 #[derive(Clone)]
 struct Fleet {
     sites: Vec<(String, BTreeMap<String, String>, Value)>,
@@ -145,7 +145,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Makes a fleet. One profile selects all sites, some select a class or a country, and the others select
+    /// Generates the namespace. One profile selects all sites, some select a class or a country, and the rest select
     /// hardware. A tenth of the overrides have a selector.
     fn new(sites: usize, profiles: usize, overrides: usize) -> Self {
         let label = |key: &str, number: usize| (key.to_owned(), number.to_string());
@@ -219,12 +219,12 @@ impl Fleet {
         namespace.inputs(self.site(site), BTreeMap::new())
     }
 
-    /// Returns all inputs of a site, without a preselection.
+    /// Returns the inputs of site 0 with every profile and override, without preselecting those that match.
     fn all(&self) -> Inputs<'_> {
         Inputs { profiles: objects(&self.profiles), overrides: objects(&self.overrides), ..self.bare(0) }
     }
 
-    /// Returns a site without profiles and overrides.
+    /// Returns the inputs of a site with no profiles or overrides.
     fn bare(&self, site: usize) -> Inputs<'_> {
         let nothing = || Vec::new();
         let site = self.site(site);

@@ -1,10 +1,10 @@
-//! A site whose machines change for a month. The measurement finds growth in its store and in the hub's.
+//! Soak test: a site's machines change for a month, to detect unbounded growth in its store and the hub's.
 //!
-//! A site and a hub run real replicas on real disks, in virtual time. In each minute, the site writes one signed
-//! report of the machines that are due, and due checkpoints. The hub takes both. Then both nodes do the upkeep of
-//! idle nodes.
+//! The site and the hub run real replicas on real disks, in virtual time. Each minute, the site writes one signed
+//! report of the machines that are due, plus any due checkpoints, and the hub merges both. Both nodes then run their
+//! idle maintenance.
 //!
-//! At the end of each day, both stores are closed, and a fresh process opens each. The site's node restarts several
+//! At the end of each day, both stores are closed and a fresh process opens each. The site's node also restarts several
 //! times a day.
 
 mod look;
@@ -31,44 +31,44 @@ use verdict::{Allowed, complaints};
 
 pub(crate) use look::{Look, look};
 
-/// The key numbers of the hub and of the site's node.
+/// Index of the hub's test key. `SITE` is that of the site's node.
 const HUB: u16 = 1;
 pub(crate) const SITE: u16 = 2;
 /// Minutes between two changes of a machine.
 const MINUTES_PER_CHANGE: usize = 10;
 pub(crate) const MINUTES_PER_DAY: usize = 24 * 60;
-/// Minutes between settlings of data that is too little to settle at once, as in a daemon.
+/// Minutes between forced flushes of small remainders of the shared log to segments, as in a daemon.
 pub(crate) const MINUTES_PER_SETTLING: usize = 6 * 60;
-/// Most additional changes of a machine during its installation. Machines get different numbers, so that their
-/// checkpoints are not all due together.
+/// Maximum number of extra initial changes per machine. Machines get different numbers, so that their checkpoints are
+/// staggered.
 const CHANGES_BEFORE: usize = 64;
-/// Minutes between restarts of the site's node. Each start is a new boot, and the node closes older boots once there
-/// are many. Frequent restarts show this within days instead of months.
+/// Minutes between restarts of the site's node. Each start begins a writer epoch, and the node fences older epochs once
+/// there are many. Frequent restarts exercise this within days instead of months.
 const MINUTES_PER_START: usize = 180;
-/// The start of virtual time, in milliseconds since 1970.
+/// Start of virtual time, in milliseconds since the Unix epoch.
 const BEGIN_MS: u64 = 1_700_000_000_000;
 const MIB: f64 = (1 << 20) as f64;
 
-/// The length of the run, and the number of machines.
+/// Arguments of the `soak` command.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Soak {
-    /// Days of virtual time; 30 unless given, 2 with --quick.
+    /// Days of virtual time [default: 30, or 2 with --quick]
     #[arg(long)]
     days: Option<usize>,
-    /// Machines of the site; 100 unless given, 20 with --quick.
+    /// Number of machines at the site [default: 100, or 20 with --quick]
     #[arg(long)]
     machines: Option<usize>,
 }
 
 impl Soak {
-    /// Returns the command that repeats this run.
+    /// Returns the command line that reproduces this run.
     pub(crate) fn command(&self) -> String {
         let given = [("--days", self.days), ("--machines", self.machines)];
         let options = given.into_iter().filter_map(|(option, value)| Some(format!(" {option} {}", value?)));
         format!("soak{}", options.collect::<String>())
     }
 
-    /// Simulates the days. Growth is reported in the section, and fails the command.
+    /// Runs the soak test. Unbounded growth is reported in the section and fails the command.
     pub(crate) fn measure(&self, options: &Options) -> anyhow::Result<Section> {
         let shape = Shape {
             days: self.days.unwrap_or(options.size(2, 30)),
@@ -83,21 +83,21 @@ impl Soak {
     }
 }
 
-/// The parameters of a run.
+/// Parameters of a soak run.
 #[derive(Debug, Clone, Copy)]
 struct Shape {
     days: usize,
     machines: usize,
     policy: CheckpointPolicy,
-    /// The engine of both stores.
+    /// Storage engine of both stores.
     engine: StoreEngine,
 }
 
-/// The observations at the end of each day.
+/// Results of a soak run: observations from the end of each day.
 #[derive(Debug)]
 struct Soaked {
     days: Vec<Day>,
-    /// Bytes of a record per event, as the site wrote them.
+    /// Mean record bytes per event, as written by the site.
     event_bytes: f64,
 }
 
@@ -114,14 +114,14 @@ struct Day {
     written: u64,
 }
 
-/// One of the two stores.
+/// Size and inspection results of the site's or the hub's store at the end of a day.
 #[derive(Debug, Clone)]
 struct Store {
     disk_bytes: u64,
     look: Look,
 }
 
-/// One of the two nodes.
+/// The site's node or the hub in a soak run: an on-disk replica without a daemon.
 struct Node {
     dir: PathBuf,
     key: u16,
@@ -129,7 +129,7 @@ struct Node {
 }
 
 impl Node {
-    /// Opens a node. `engine` applies to a new store, and an existing store keeps its own.
+    /// Opens the node's replica. `engine` applies only to a new store; an existing one keeps its engine.
     fn open(dir: PathBuf, engine: Option<StoreEngine>, key: u16) -> anyhow::Result<Self> {
         let options = DiskOptions { engine, ..DiskOptions::default() };
         let store = DiskStore::open(&dir, options)?;
@@ -140,7 +140,7 @@ impl Node {
         Ok(Self { dir, key, replica })
     }
 
-    /// Stops the node as a daemon stops, inspects its store, and starts it again.
+    /// Shuts the node down as a daemon would, inspects its store, and reopens it.
     fn restart(self, look: impl Fn(&Path, u16) -> anyhow::Result<Look>) -> anyhow::Result<(Self, Store)> {
         let Self { dir, key, mut replica } = self;
         replica.settle()?;
@@ -188,10 +188,10 @@ fn soak(
     Ok(Soaked { days, event_bytes: month.bytes as f64 / month.events as f64 })
 }
 
-/// The progress of the simulation.
+/// Running totals and replication position of a soak run.
 struct Month<'a> {
     shape: &'a Shape,
-    /// The position in the site's log up to which the hub has taken it.
+    /// Position in the site's log up to which the hub has merged it.
     carried: u64,
     events: u64,
     checkpoints: u64,
@@ -228,7 +228,7 @@ impl Month<'_> {
         idle(&mut hub.replica, whole)
     }
 
-    /// Lets the hub take the records that the site has committed, and returns their bytes.
+    /// Merges the site's newly committed records into the hub, and returns their size in bytes.
     fn carry(&mut self, site: &Node, hub: &mut Node) -> anyhow::Result<u64> {
         let read = site.replica.log(&machine(0).scope(), self.carried, usize::MAX)?;
         let records: Vec<_> = read.entries.into_iter().map(|entry| entry.bytes).collect();
@@ -240,8 +240,8 @@ impl Month<'_> {
     }
 }
 
-/// Does the upkeep of a daemon that is idle for some seconds. With `whole`, it also settles small remainders, as a
-/// daemon does a few times a day.
+/// Runs the maintenance of an idle daemon: flushes the shared log to segments and compacts the store. With `whole`, it
+/// also flushes small remainders, as a daemon does a few times a day.
 pub(crate) fn idle(
     replica: &mut Replica<impl driftless_core::store::Store>,
     whole: bool,
@@ -252,7 +252,7 @@ pub(crate) fn idle(
     Ok(())
 }
 
-/// Returns a machine of the site.
+/// Returns the document name of the site's machine `index`.
 pub(crate) fn machine(index: usize) -> Document {
     let name = format!("{}.m{index:03}", crate::rig::fleet::site(0));
     Document::new(Kind::Machine, "default", &name).expect("a valid name")
@@ -263,7 +263,7 @@ pub(crate) fn scope() -> Scope {
     machine(0).scope()
 }
 
-/// Returns a machine's report. Most of its fields never change.
+/// Returns a machine's inventory report. Most of its fields never change.
 pub(crate) fn inventory(document: &Document, minute: usize) -> Value {
     json!({
         "apiVersion": "driftless.dev/v1", "kind": "Machine",

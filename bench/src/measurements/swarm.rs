@@ -1,7 +1,7 @@
-//! Many edges on real QUIC in one process, against a hub in its own process.
+//! Scale test: many edges on real QUIC in one process, against a hub in its own process.
 //!
-//! The hub is the subject of the measurement. The edges share this process, and they share the machine with the hub.
-//! Times are therefore upper bounds. CPU and memory figures are the hub's own.
+//! The hub is what is measured. The edges share this process, and share the machine with the hub, so times are upper
+//! bounds. CPU and memory figures are the hub's alone.
 
 mod arrivals;
 mod bad;
@@ -32,32 +32,32 @@ use edge::Member;
 use edges::Edges;
 use parts::Parts;
 
-/// Profiles of 1 KB that the edges hold.
+/// Number of 1 KB profiles that the edges replicate.
 const PROFILES: usize = 100;
-/// Writers that make a burst.
+/// Number of concurrent writers in a burst.
 const WRITERS: u64 = 64;
-/// Edges that join at a time.
+/// Number of edges that enrol concurrently.
 const JOINS_AT_A_TIME: usize = 16;
-/// Most edges for one token.
+/// Maximum number of edges that enrol with one token.
 const TOKEN_USES_MAX: usize = 1_000;
-/// Pause between two changes, so that each travels alone.
+/// Pause between single changes, so that each is replicated on its own.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Files that this process opens besides one socket for each edge.
+/// File descriptors that this process needs in addition to one socket per edge.
 const FILES_BESIDES: usize = 128;
 const KIB: f64 = 1024.0;
 
-/// The sizes of a run.
+/// Size and timing parameters of a `swarm` run.
 #[derive(Debug, Clone, Copy)]
 struct Sizes {
     edges: usize,
-    /// Edges that are measured while others misbehave, and the number that misbehave.
+    /// Number of well-behaved edges that are measured while `bad` others misbehave.
     watched: usize,
     bad: usize,
-    /// The time over which all edges return.
+    /// Period over which the edges' connection attempts are spread.
     ramp: Duration,
-    /// The pause between two steps, and before memory is measured.
+    /// Wait between phases, and before memory is measured.
     calm: Duration,
-    /// The time for which the API is measured at rest.
+    /// How long the API's baseline latency is measured while the edges are idle.
     quiet: Duration,
     idle: Duration,
     changes: u64,
@@ -84,7 +84,8 @@ impl Sizes {
     }
 }
 
-/// Measures a hub in its own process, with edges in this one. Thousands of edges get the shorter work of a crowd.
+/// Measures a hub in its own process, with edges in this one. For thousands of edges, runs the shorter `crowd`
+/// measurement instead.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let sizes = Sizes::of(options);
     if sizes.edges >= crowd::EDGES_MIN {
@@ -124,7 +125,7 @@ async fn run(options: &Options, sizes: Sizes) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Lets edges join, several at a time.
+/// Enrols `edges` edges, several at a time.
 async fn join(hub: &mut Hub, edges: usize, dir: &Path) -> anyhow::Result<Vec<Member>> {
     let mut progress = Progress::new("swarm, edges that joined", edges as u64);
     let mut joining = JoinSet::new();
@@ -149,7 +150,7 @@ async fn join(hub: &mut Hub, edges: usize, dir: &Path) -> anyhow::Result<Vec<Mem
     Ok(members)
 }
 
-/// Measures the first connection of edges without data.
+/// Measures the first connection of empty edges.
 async fn first(section: &mut Section, hub: &mut Hub, edges: &mut Edges, sizes: Sizes) -> anyhow::Result<()> {
     let cpu = cpu_seconds(hub.pid()?)?;
     let came = edges.come(hub, sizes.ramp).await?;
@@ -161,7 +162,7 @@ async fn first(section: &mut Section, hub: &mut Hub, edges: &mut Edges, sizes: S
     Ok(())
 }
 
-/// Measures edges with all data that connect to a freshly started hub and then stay idle.
+/// Measures up-to-date edges that reconnect to a freshly started hub and then stay idle.
 async fn idle(
     section: &mut Section,
     hub: &mut Hub,
@@ -219,7 +220,8 @@ async fn idle(
     Ok(())
 }
 
-/// Lets all edges return at once, several times. The API is measured meanwhile, with the request rate used at rest.
+/// Measures reconnect storms, in which all edges return at once, and the API's latency during them at the same request
+/// rate as when idle.
 async fn storms(
     section: &mut Section,
     hub: &mut Hub,
@@ -268,7 +270,7 @@ async fn storms(
     Ok(())
 }
 
-/// Measures one change at a time, and then a burst.
+/// Measures the propagation of single changes, and then of a burst.
 async fn changes(section: &mut Section, hub: &mut Hub, edges: &Edges, sizes: Sizes) -> anyhow::Result<()> {
     let cpu = cpu_seconds(hub.pid()?)?;
     let seen = one_at_a_time(hub, edges, sizes.changes).await?;
@@ -308,12 +310,12 @@ async fn changes(section: &mut Section, hub: &mut Hub, edges: &Edges, sizes: Siz
     Ok(())
 }
 
-/// The delays of single changes, in milliseconds since each request.
+/// Latencies of single changes, in milliseconds since each request.
 struct Seen {
     durable: Samples,
-    /// The delay at every edge.
+    /// Latency until an edge stores the change, with one sample per edge and change.
     each: Samples,
-    /// The delay at the slowest edge.
+    /// Latency until the slowest edge stores the change, with one sample per change.
     last: Samples,
 }
 
@@ -338,14 +340,14 @@ async fn one_at_a_time(hub: &mut Hub, edges: &Edges, changes: u64) -> anyhow::Re
     Ok(Seen { durable: samples(durable), each: samples(each), last: samples(last) })
 }
 
-/// The first value of single changes. No burst uses these values, so every change is an event.
+/// Offset for the values of single changes. Bursts never reach it, so every change creates an event.
 const FIRST_VALUE: u64 = 1_000_000_000;
 
 fn milliseconds(from: Instant, to: Instant) -> f64 {
     to.saturating_duration_since(from).as_secs_f64() * 1e3
 }
 
-/// Fails early if the limit on file descriptors would end the run half-way.
+/// Fails early if the file descriptor limit is too low for the run.
 fn files_suffice(needed: usize) -> anyhow::Result<()> {
     let limits = std::fs::read_to_string("/proc/self/limits")?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));

@@ -1,7 +1,8 @@
-//! A rateless IBLT over the ids of events. The first side streams cells until the second can compute the difference.
+//! A rateless IBLT over event ids as a baseline. The first side streams cells until the second can decode the
+//! difference.
 //!
-//! The measurement favours this method in two ways. The stream stops exactly at the last needed cell, although a real
-//! sender would stop later. The cost also excludes making the cells that a node would keep up to date.
+//! The measurement favours this method in two ways. The stream stops exactly at the last cell needed, whereas a real
+//! sender would overshoot. The cost also excludes computing the cells that a node would maintain incrementally.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +13,12 @@ use super::Cost;
 use super::ids::{self, Dated};
 use super::negentropy::timed;
 
-/// Cells that a node keeps up to date while its set changes.
+/// Number of cells that a node would maintain incrementally, and whose computation is therefore not charged.
 const KEPT_CELLS: usize = 4_096;
-/// Cells for each difference that always suffice, except for small numbers of differences.
+/// Cells per difference that suffice for decoding, except for very small differences.
 const CELLS_PER_DIFFERENCE: usize = 2;
 const CELLS_MIN: usize = 64;
-/// Bytes of the sums of a cell: 16 for items and 8 for checks.
+/// Size of a cell's sums: 16 bytes for the items and 8 for their checksums.
 const SUM_BYTES: usize = 24;
 
 /// Reconciles two sets. The first side streams cells to the second.
@@ -33,9 +34,9 @@ pub(super) fn reconcile(here: &BTreeSet<Dated>, there: &BTreeSet<Dated>) -> anyh
         sketch
     });
     let [streamed, own] = [sketches[0].cells(), sketches[1].cells()];
-    let cells = enough(own, streamed).context("more cells than are ever needed")?;
+    let cells = enough(own, streamed).context("the IBLT cannot be decoded from all of its cells")?;
     let found = timed(&mut cost.cpu[1], || difference(own, &streamed[..cells]));
-    let found = found.context("as many cells as suffice")?;
+    let found = found.context("the IBLT cannot be decoded from the prefix found sufficient")?;
     ensure!([found.theirs.len(), found.ours.len()] == missing, "the cells tell what is missing");
     let bytes = |(place, cell): (usize, &Cell)| (SUM_BYTES + count_bytes(cell, place, here.len())) as u64;
     cost.bytes = streamed[..cells].iter().enumerate().map(bytes).sum();
@@ -56,8 +57,8 @@ fn sketch(cells: usize, ids: &BTreeSet<Dated>) -> Sketch {
     sketch
 }
 
-/// Returns the number of cells that suffice. The search assumes that more cells also suffice. Rare exceptions make
-/// the result one or two cells too large.
+/// Finds the shortest decodable prefix of the stream by binary search. This assumes that decodability is monotonic;
+/// rare exceptions make the result one or two cells too large.
 fn enough(own: &[Cell], streamed: &[Cell]) -> Option<usize> {
     let mut too_few = 0;
     let mut enough = streamed.len();
@@ -72,8 +73,7 @@ fn enough(own: &[Cell], streamed: &[Cell]) -> Option<usize> {
     Some(enough)
 }
 
-/// Returns the bytes of a cell's count. It is stored as the difference from the expected count, with seven bits in
-/// each byte.
+/// Returns the encoded size of a cell's count: a varint of its deviation from the expected count.
 fn count_bytes(cell: &Cell, place: usize, items: usize) -> usize {
     let expected = (items as f64 / (1.0 + place as f64 / 2.0)).round() as i64;
     let bits = u64::BITS - (cell.count - expected).unsigned_abs().leading_zeros() + 1;

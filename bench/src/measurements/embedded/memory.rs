@@ -1,4 +1,4 @@
-//! The time and peak memory of a fresh process that opens a store and reads all of a table or a log.
+//! Time and peak memory of a fresh process that opens a store and reads a whole table or log.
 
 use std::path::Path;
 use std::time::Instant;
@@ -11,12 +11,12 @@ use super::{BATCH, Row, SPACE, Till, till, tills};
 use crate::rig::ask::asked;
 use crate::rig::process::resident;
 
-/// What a child process reports.
+/// Result of a full read, as reported by the child process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Cost {
     items: u64,
     seconds: f64,
-    /// Growth of the peak resident memory, from before the store was opened.
+    /// Growth of peak resident memory since before the store was opened.
     bytes: u64,
 }
 
@@ -42,12 +42,12 @@ fn rows(what: &str, cost: Cost, items: u64) -> anyhow::Result<[Row; 2]> {
     ])
 }
 
-/// Reads every entry.
+/// Opens the store and measures a scan of every entry.
 pub(crate) fn scan(dir: &Path) -> anyhow::Result<Cost> {
     cost(dir, |store| Ok(tills(store).range(..).try_fold(0, |count, entry| entry.map(|_| count + 1))?))
 }
 
-/// Sums the events of the log by one of their fields, which has 1,000 values.
+/// Opens the store and measures a consumer that sums the log's events, grouped by a field with 1,000 distinct values.
 pub(crate) fn consume(dir: &Path) -> anyhow::Result<Cost> {
     cost(dir, |store| {
         let sums = log(store).consumer::<u64>("sums");

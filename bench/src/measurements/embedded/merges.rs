@@ -1,4 +1,4 @@
-//! The cost of merging concurrent changes.
+//! Cost of merging concurrent changes in the embedded store.
 
 use anyhow::{Context as _, ensure};
 use automerge::transaction::Transactable as _;
@@ -9,12 +9,13 @@ use super::operations::load;
 use super::{Row, SPACE, key, till, tills, timed};
 use crate::report::samples::Samples;
 
-/// Concurrent sales of which the median counts.
+/// Number of concurrent-sale samples over which the median is taken.
 const SAMPLES: usize = 21;
 
-/// Syncs two stores on disk after each has changed the same entries, which are spread over the table.
+/// Times the sync of two on-disk stores that have both changed the same entries, spread across the table.
 ///
-/// Automerge merges the same changes in memory and unsigned, in documents that hold only those entries.
+/// The baseline is Automerge merging the same changes in memory and unsigned, in documents that contain only those
+/// entries.
 pub(super) fn both_sides(first: &Store, second: &Store, entries: u64, changes: u64) -> anyhow::Result<Row> {
     let numbers = || (0..changes).map(|change| change * (entries / changes));
     load(first, numbers(), 1)?;
@@ -31,7 +32,7 @@ pub(super) fn both_sides(first: &Store, second: &Store, entries: u64, changes: u
     Ok(Row::new(format!("merge of {changes} changes a side, beside automerge, s"), own, beside))
 }
 
-/// Writes one change for each entry, as the store has one event for each.
+/// Commits one Automerge change per entry, matching the store's one event per entry.
 fn change(document: &mut AutoCommit, numbers: impl Iterator<Item = u64>, round: u64) -> anyhow::Result<()> {
     for number in numbers {
         let (key, till) = (key(number), till(number, round));
@@ -47,7 +48,8 @@ fn change(document: &mut AutoCommit, numbers: impl Iterator<Item = u64>, round: 
     Ok(())
 }
 
-/// Sells one article at both stores and syncs, after many sales of it and when it is new.
+/// Times a concurrent counter update at both stores plus a sync, for a counter with `sales` earlier updates and for a
+/// new one.
 pub(super) fn after_history(first: &Store, second: &Store, sales: u64) -> anyhow::Result<Row> {
     let stock = |store: &Store| store.space(SPACE).table::<Counter>("stock");
     let sell = |store: &Store, article: &str| stock(store).update(article, "sale", |count| count.add(-1));
@@ -69,7 +71,7 @@ pub(super) fn after_history(first: &Store, second: &Store, sales: u64) -> anyhow
         times[1].push(concurrent(&new)? * 1e3);
     }
     let sold = stock(second).get("milk")?.map(|count| count.value().unsigned_abs());
-    ensure!(sold == Some(sales + 2 * SAMPLES as u64), "the stock says {sold:?} sales");
+    ensure!(sold == Some(sales + 2 * SAMPLES as u64), "the counter shows {sold:?} sales");
     let [late, first] = times.map(|times| times.into_iter().collect::<Samples>().median());
     let what = format!("a concurrent change after {sales} earlier ones, beside the first, ms");
     Ok(Row::new(what, late.context("a sample")?, first))

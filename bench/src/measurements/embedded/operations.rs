@@ -14,7 +14,7 @@ use crate::report::samples::Samples;
 use crate::rig::disk::race;
 
 const TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("tills");
-/// A prime, whose multiples visit all entries in an order that no cache follows.
+/// A prime stride that visits all entries in a cache-unfriendly order.
 const STRIDE: u64 = 7_919;
 
 /// Writes entries in transactions of [`BATCH`].
@@ -59,7 +59,7 @@ impl Redb {
     }
 }
 
-/// Reads and writes of entries all over the table, by each store in turn.
+/// Times gets and puts across the whole table, alternating between the embedded store and redb.
 pub(super) fn gets_and_puts(
     options: &Options,
     store: &Store,
@@ -68,7 +68,7 @@ pub(super) fn gets_and_puts(
 ) -> anyhow::Result<[Row; 4]> {
     let duration = options.size(Duration::from_millis(50), Duration::from_millis(500));
     let (tills, calls) = (tills(store), AtomicU64::new(1));
-    // Returns an entry, and a round in which no put has written it.
+    // Returns an entry number, and a round that no earlier put has used.
     let next = || {
         let call = calls.fetch_add(1, Ordering::Relaxed);
         (call * STRIDE % entries, call)
@@ -99,7 +99,7 @@ pub(super) fn gets_and_puts(
     };
     store.set_cache_limit(0);
     let uncached = compare("get without the cache of values", 1, [&own_get, &redb_get])?;
-    // Redb's cache has the same size by default, and holds the table since it was loaded.
+    // Match redb's default cache size. redb has had the table cached since loading it.
     store.set_cache_limit(1 << 30);
     (0..entries).try_for_each(|number| found(tills.get(&key(number))?))?;
     Ok([

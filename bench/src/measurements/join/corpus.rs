@@ -1,4 +1,4 @@
-//! The operators' documents that a store holds: profiles, apps, and mostly releases. They contain about as much
+//! Synthetic operator documents for a site to sync: profiles, apps and, mostly, releases. They contain about as much
 //! incompressible data as real ones.
 
 use driftless_core::name::{Document, Kind, Scope};
@@ -13,12 +13,12 @@ const APPS: usize = 20;
 /// One document in this many is a profile.
 const PROFILES_ONE_IN: usize = 20;
 
-/// Returns the scope with the configuration of all sites.
+/// Returns the scope that contains the profiles.
 pub(crate) fn configuration() -> Scope {
     Scope::profiles(NAMESPACE)
 }
 
-/// Returns a number of documents. Every site has one profile that requires all the apps.
+/// Generates `count` documents, including one profile that selects every site and requires all the apps.
 pub(crate) fn documents(count: usize) -> Vec<(Kind, String, Value)> {
     let mut random = Random(1);
     let profiles = (count / PROFILES_ONE_IN).max(1);
@@ -111,7 +111,7 @@ fn release(of: usize, number: usize, random: &mut Random) -> (String, Value) {
     (format!("{app}.{version}"), spec)
 }
 
-/// A random sequence that repeats in every run.
+/// A SplitMix64 generator, so that every run produces the same corpus.
 struct Random(u64);
 
 impl Random {

@@ -1,4 +1,4 @@
-//! Large files come into an empty hub with `driftless import`, each at a tenth of its size and at its whole size.
+//! Imports large files into an empty hub with `driftless import`, each at a tenth of its size and at full size.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -17,13 +17,13 @@ use crate::rig::fleet::{HubProgram, Program};
 use crate::rig::process::resident;
 
 const MB: f64 = 1e6;
-/// Pause between two looks at the memory of the command.
+/// Interval at which the command's memory is sampled.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Writes an input with a number of items into a directory, and returns the arguments that import it.
+/// Writes an input file with the given number of items into a directory, and returns the arguments that import it.
 type Input = fn(&Path, usize) -> anyhow::Result<&'static [&'static str]>;
 
-/// What one command took.
+/// Duration and peak memory of one CLI command.
 struct Cost {
     seconds: f64,
     peak_bytes: u64,
@@ -52,7 +52,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
             let bytes = std::fs::metadata(dir.join("input"))?.len();
             runtime.block_on(async {
                 let hub = HubProgram::start(&program, dir, "hub", None).await?;
-                // Only its own edge takes the machines of a site.
+                // Only a site's own edge accepts its machines.
                 let edge =
                     if arguments.contains(&"--site") { Some(edge(&hub, &program, dir).await?) } else { None };
                 let node = if edge.is_some() { "edge" } else { "hub" };
@@ -84,9 +84,9 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Lists all sites, and returns their number, the time, and how much the hub's memory rose at most.
+/// Runs `get sites`, and returns the number of sites, the duration, and the hub's peak memory growth.
 async fn list(hub: &Program, program: &Path, dir: &Path, sites: usize) -> anyhow::Result<Vec<Option<f64>>> {
-    // This resets the peak of the process to its present memory.
+    // Reset the process's peak resident memory to its current value.
     std::fs::write(format!("/proc/{}/clear_refs", hub.pid()?), "5")?;
     let before = resident(hub.pid()?)?.total;
     let cost = run(program, dir, "hub", &["get", "sites", "--no-headers"]).await?;
@@ -102,7 +102,7 @@ async fn run(program: &Path, dir: &Path, node: &str, arguments: &[&str]) -> anyh
     let mut child = command.stdout(output.try_clone()?).stderr(output).kill_on_drop(true).spawn()?;
     let (pid, mut peak_bytes) = (child.id().context("the command has ended")?, 0);
     loop {
-        // A process that has just ended shows no memory.
+        // A process that has just exited has no memory statistics.
         peak_bytes = resident(pid).map_or(peak_bytes, |memory| memory.peak);
         if let Ok(status) = timeout(LOOK_EVERY, child.wait()).await {
             ensure!(
@@ -139,7 +139,7 @@ fn stores(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
     Ok(&["input"])
 }
 
-/// Writes entries of a kilobyte, as public indexes have them.
+/// Writes a Helm index with entries of about 1 KB each, like those of public repositories.
 fn index(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
     let mut text = "apiVersion: v1\nentries:\n".to_owned();
     let keywords: String = (0..12).map(|at| format!("    - keyword-number-{at}\n")).collect();
@@ -191,7 +191,8 @@ fn nodes(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
     Ok(&["input", "--site", "lab"])
 }
 
-/// Writes 20 roles above 300 common keys. Each node has a file, a merged list and an interpolated text.
+/// Writes a Hiera hierarchy with 20 roles over 300 common keys. Each node has its own file, a merged list and an
+/// interpolated string.
 fn hiera(dir: &Path, count: usize) -> anyhow::Result<&'static [&'static str]> {
     let write = |name: &str, text: &str| std::fs::write(dir.join(name), text);
     ["data/role", "data/node"].iter().try_for_each(|folder| std::fs::create_dir_all(dir.join(folder)))?;

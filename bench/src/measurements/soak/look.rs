@@ -1,4 +1,4 @@
-//! An inspection of a store by a process without earlier state.
+//! Inspects a soak store from a fresh process, so that timings and memory are unaffected by earlier state.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -12,27 +12,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::rig::process::resident;
 
-/// The results of an inspection.
+/// Timings, memory and contents of a freshly opened store.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Look {
     pub(crate) open_ms: f64,
     pub(crate) read_ms: f64,
-    /// Heap and stacks after opening, before any further read.
+    /// Resident heap and stack bytes after opening the store and the first read.
     pub(crate) resident: u64,
-    /// Bytes of the keys and values of all records.
+    /// Total size of all keys and values.
     pub(crate) live_bytes: u64,
-    /// Bytes of records outside the log.
+    /// Size of the keys and values outside the event log.
     pub(crate) state_bytes: u64,
-    /// Events in the log of the site's scope.
+    /// Number of events in the log of the site's scope.
     pub(crate) events: u64,
-    /// Chains in that scope's vector.
+    /// Number of chains in that scope's version vector.
     pub(crate) chains: u64,
 }
 
-/// Most bytes of the log read at a time.
+/// Maximum number of log bytes read at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Opens a store in this process, as the node with this key.
+/// Opens and inspects a store in this process, as the node with test key `key`.
 pub(crate) fn look(dir: &Path, key: u16) -> anyhow::Result<Look> {
     let started = Instant::now();
     let replica = testing::open(DiskStore::open(dir, DiskOptions::default())?, key, u64::MAX);

@@ -9,8 +9,7 @@ fn soaked(policy: CheckpointPolicy) -> (Shape, Soaked) {
     (shape, soaked)
 }
 
-/// Returns the complaints without those about this process's own memory. Other tests share the process and distort
-/// that value.
+/// Returns the growth problems, except those about memory and timing, which other tests in this process distort.
 fn complaints_but_of_this_process(shape: &Shape, soaked: &Soaked) -> Vec<String> {
     let mut said = complaints(soaked, &Allowed::of(shape, soaked));
     said.retain(|complaint| !complaint.contains("resident") && !complaint.contains("first read"));

@@ -1,26 +1,26 @@
-//! The checks for growth.
+//! Checks that a soak run shows no unbounded growth in disk use, memory or time to open.
 
 use super::{Day, Shape, Soaked, Store};
 
-/// Most disk space, as a multiple of the live state and the configured history.
+/// Maximum disk use, as a multiple of the live state plus the configured history.
 const ALLOWED_TIMES: u64 = 2;
-/// Bytes that sled takes besides that. It allocates segments of 512 KiB, empties a segment only when half of it is
-/// dead, and keeps some free. These segments make up most of a small store.
+/// Fixed allowance for sled's overhead. It allocates 512 KiB segments, reclaims a segment only when half of it is dead,
+/// and keeps some free, which dominates a small store.
 const SLED_BYTES: u64 = 8 * (512 << 10);
-/// Days until the first checkpoints exist, and the store has dropped the events that they cover.
+/// Warm-up days, until the first checkpoints exist and the store has dropped the events that they compact.
 const DAYS_TO_START: usize = 1;
-/// Most growth of a later day over earlier ones, in percent. The allocation in segments and the uneven checkpoints of
-/// machines cause some variation.
+/// Maximum growth from the first half of the run to the second, in percent. Segment allocation and staggered
+/// checkpoints cause some variation.
 const MORE_PERCENT: u64 = 30;
-/// Most growth of a median time, as a factor. Other work on the machine influences times.
+/// Maximum factor by which a median time may grow. It is generous, because other load on the machine affects timings.
 const SLOWER_TIMES: f64 = 2.0;
-/// Shortest time that counts, in milliseconds.
+/// Noise floor for timings, in milliseconds: shorter baselines are rounded up to it.
 const NOTICEABLE_MS: f64 = 50.0;
 
-/// The limits of a store.
+/// Size limits for a store in a soak run.
 #[derive(Debug)]
 pub(super) struct Allowed {
-    /// Bytes of history that the policy allows for all machines.
+    /// Bytes of history that the checkpoint policy allows across all machines.
     pub(super) history: u64,
 }
 
@@ -36,7 +36,7 @@ impl Allowed {
     }
 }
 
-/// Returns a sentence for each problem; none if nothing grows.
+/// Returns a message for each exceeded limit or growing metric; empty if the run passed.
 pub(super) fn complaints(soaked: &Soaked, allowed: &Allowed) -> Vec<String> {
     let mut said = vec![];
     let settled = soaked.days.get(DAYS_TO_START..).unwrap_or_default();
@@ -70,7 +70,8 @@ pub(super) fn complaints(soaked: &Soaked, allowed: &Allowed) -> Vec<String> {
     said
 }
 
-/// Returns the maximum of each half, if the second is much larger.
+/// Returns the maxima of the first and second half of `values`, if the second exceeds the first by more than the
+/// allowed growth.
 fn grows(values: &[u64]) -> Option<(u64, u64)> {
     let (first, second) = values.split_at(values.len().div_ceil(2));
     let from = *first.iter().max()?;
@@ -78,7 +79,7 @@ fn grows(values: &[u64]) -> Option<(u64, u64)> {
     (to > from + from * MORE_PERCENT / 100).then_some((from, to))
 }
 
-/// Returns the median of each half, if the second is much larger.
+/// Returns the medians of the first and second half of `times`, if the second exceeds the allowed slowdown.
 fn slows(times: &[f64]) -> Option<(f64, f64)> {
     let (first, second) = times.split_at(times.len().div_ceil(2));
     let median = |times: &[f64]| times.iter().copied().collect::<crate::report::samples::Samples>().median();

@@ -1,4 +1,4 @@
-//! The times at which edges reach a target.
+//! Records when edges get in sync and when they reach a target number of events.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -7,51 +7,51 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use tokio::time::sleep;
 
-/// Pause between two checks for completion. Edges record their own arrival times, so the pause only delays the next
-/// step.
+/// Interval at which completion is polled. Edges record their own arrival times, so it delays only the next step.
 const LOOK: Duration = Duration::from_millis(2);
-/// Longest wait for the edges.
+/// Timeout for all edges to arrive.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The targets of the edges, and their reports.
+/// Targets shared with all edges, and the times at which the edges reached them.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
-    /// The number of profile events that edges should report.
+    /// Number of profile events at which an edge records its arrival.
     target: AtomicU64,
-    /// The number of profile events that an edge needs to be in sync.
+    /// Number of profile events that an edge must store to count as in sync.
     needed: AtomicU64,
-    /// How often the edges were expected to get in sync.
+    /// Number of the current reconnect round.
     round: AtomicU64,
     reached: Mutex<Vec<Instant>>,
-    /// The times at which each edge dialled, and was in sync.
+    /// For each synced edge, when it dialled and when it was in sync.
     synced: Mutex<Vec<(Instant, Instant)>>,
 }
 
 impl Arrivals {
-    /// Sets the number of events at which edges report.
+    /// Sets the number of events at which edges record their arrival, and clears earlier arrivals.
     pub(super) fn look_out_for(&self, events: u64) {
         lock(&self.reached).clear();
         self.target.store(events, Ordering::Release);
     }
 
-    /// Clears the list of synced edges. All edges then reconnect to a hub with this number of events.
+    /// Starts a reconnect round, in which edges count as in sync once they store `events` events.
     pub(super) fn start_over(&self, events: u64) {
         lock(&self.synced).clear();
         self.needed.store(events, Ordering::Release);
         self.round.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Returns a number that changes when the edges start over.
+    /// Returns the number of the current reconnect round.
     pub(super) fn round(&self) -> u64 {
         self.round.load(Ordering::Acquire)
     }
 
-    /// Returns whether this number of events is complete.
+    /// Returns whether an edge with `events` events counts as in sync.
     pub(super) fn suffices(&self, events: u64) -> bool {
         events >= self.needed.load(Ordering::Acquire)
     }
 
-    /// Records that an edge holds a number of events. `noted` is the last target that this edge reported.
+    /// Records an edge's arrival if `events` reaches the target. `noted` is the last target that this edge recorded, so
+    /// that it counts once.
     pub(super) fn note(&self, noted: &mut u64, events: u64) {
         let target = self.target.load(Ordering::Acquire);
         if events >= target && *noted < target {
@@ -65,12 +65,12 @@ impl Arrivals {
         lock(&self.synced).push((dialled, Instant::now()));
     }
 
-    /// Waits for a number of edges. It returns the times at which each dialled and was in sync.
+    /// Waits until `edges` edges are in sync, and returns when each dialled and when it was in sync.
     pub(super) async fn all_synced(&self, edges: usize) -> anyhow::Result<Vec<(Instant, Instant)>> {
         all(&self.synced, edges, "in sync").await
     }
 
-    /// Waits for a number of edges. It returns the time at which each reached the target.
+    /// Waits until `edges` edges have reached the target, and returns when each did.
     pub(super) async fn all_reached(&self, edges: usize) -> anyhow::Result<Vec<Instant>> {
         all(&self.reached, edges, "up to date").await
     }

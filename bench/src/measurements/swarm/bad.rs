@@ -1,4 +1,4 @@
-//! Slow, stuck and hostile peers, and their effect on the others.
+//! Effect of slow, stuck and hostile peers on the latency of well-behaved edges.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::report::plot::Plot;
 use crate::report::samples::Samples;
 use crate::rig::fleet::Hub;
 
-/// Time that a slow peer takes for one delivery.
+/// Time that a slow peer takes to process one delivery.
 const SLOW: Duration = Duration::from_millis(500);
 /// Pause before a hostile peer reconnects.
 const AGAIN: Duration = Duration::from_millis(50);
-/// The bytes that a hostile peer sends: the length of a frame, and then no valid frame.
+/// Bytes that a hostile peer sends: a frame length followed by an invalid frame.
 const NONSENSE: [u8; 4_096] = [0x01; 4_096];
 
-/// Measures changes at well-behaved edges, alone and beside bad peers, round after round.
+/// Measures change latency at well-behaved edges, alternately without and with misbehaving peers.
 pub(super) async fn measure(
     section: &mut Section,
     hub: &mut Hub,

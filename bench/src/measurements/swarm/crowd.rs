@@ -1,7 +1,7 @@
-//! As many edges as a hub is designed for: its memory, one change, and a kill of the hub.
+//! Scale test at a hub's design limit of edges: its memory, one change, and recovery from SIGKILL.
 //!
-//! The edges share two things that real ones do not, because they also share the machine. They hold few profiles, and
-//! only one of them checks each signature.
+//! Because the edges share one machine, they are cheaper than real ones in two ways: they store few profiles, and each
+//! signature is verified by only one of them.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +15,10 @@ use crate::report::Section;
 use crate::rig::fleet::Hub;
 use crate::rig::process::{cpu_seconds, resident};
 
-/// Number of edges from which on a swarm is a crowd.
+/// Number of edges from which `swarm` runs this measurement instead.
 pub(super) const EDGES_MIN: usize = 2_001;
 const PROFILES: usize = 10;
-/// Time over which edges connect at first, for each of them.
+/// Interval between the first connection attempts of consecutive edges.
 const RAMP_PER_EDGE: Duration = Duration::from_millis(3);
 
 /// Measures a hub in its own process, with edges in this one.

@@ -1,6 +1,6 @@
-//! NATS with JetStream: a key-value bucket at the hub, and a mirror of it at each leaf node.
+//! NATS JetStream as a baseline: a key-value bucket at the hub, mirrored at each leaf node.
 //!
-//! A bucket is a stream with one subject for each key, which keeps the last message of each.
+//! A bucket is a stream with one subject per key that retains only the last message of each subject.
 
 mod connection;
 
@@ -24,7 +24,7 @@ const KEYS: &str = "$KV.documents";
 pub(super) struct Nats {
     dir: PathBuf,
     is_synced: bool,
-    /// The hub's addresses for clients and for leaf nodes.
+    /// The hub's listen address for clients. `leaves` is the one for leaf nodes.
     clients: SocketAddr,
     leaves: SocketAddr,
     relay: TcpRelay,
@@ -37,7 +37,8 @@ pub(super) struct Leaf {
 }
 
 impl Nats {
-    /// `is_synced` makes every server sync each write. Otherwise they sync every two minutes, as by default.
+    /// Prepares a NATS deployment in `dir`. With `is_synced`, every server fsyncs each write; otherwise every two
+    /// minutes, the NATS default.
     pub(super) async fn new(dir: &Path, is_synced: bool) -> anyhow::Result<Self> {
         let (clients, leaves) = (free_address()?, free_address()?);
         Ok(Self {
@@ -50,7 +51,7 @@ impl Nats {
         })
     }
 
-    /// Starts a server that is a JetStream domain of its own, with the bucket's stream.
+    /// Starts a server in its own JetStream domain, and creates the bucket's stream on it.
     async fn server(
         &self,
         (name, address): (&str, SocketAddr),
@@ -71,7 +72,7 @@ impl Nats {
         let connection = once_up(async || Connection::open(address).await).await?;
         stream["name"] = json!(STREAM);
         stream["max_msgs_per_subject"] = json!(1);
-        // The request changes nothing if the stream exists.
+        // Stream creation is idempotent.
         api(&connection, "STREAM.CREATE", &stream).await?;
         Ok((server, connection))
     }
@@ -148,7 +149,7 @@ impl Follower for Leaf {
     }
 }
 
-/// Asks the JetStream API of a connection's own server about the bucket's stream.
+/// Sends a JetStream API request about the bucket's stream to the connected server.
 async fn api(connection: &Connection, verb: &str, request: &Value) -> anyhow::Result<Value> {
     ask(connection, &format!("$JS.API.{verb}.{STREAM}"), request.to_string().as_bytes()).await
 }

@@ -1,4 +1,5 @@
-//! Driftless: a hub and edges as the binary runs them. Writers send merge patches over HTTPS.
+//! Driftless in the peer comparison: a hub and edges running the real binary, with writers sending merge patches over
+//! HTTPS.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ pub(super) struct Ours {
     quic: SocketAddr,
     relay: Relay,
     hub: Option<Server>,
-    /// The addresses of the APIs, by the names of their nodes.
+    /// API addresses by node name.
     apis: BTreeMap<String, SocketAddr>,
 }
 
@@ -41,7 +42,7 @@ impl Ours {
         Ok(Self { program, dir, quic, relay: Relay::open(quic)?, hub: None, apis: BTreeMap::new() })
     }
 
-    /// Starts a node, and waits until it answers.
+    /// Starts a node, and waits until its API responds.
     async fn node(&mut self, name: &str, arguments: &[&str]) -> anyhow::Result<(Server, Operator)> {
         let dir = self.dir.join(name);
         let api = *self.apis.entry(name.to_owned()).or_insert(free_address()?);

@@ -1,4 +1,4 @@
-//! Processes of servers, and a relay that counts the bytes of TCP connections.
+//! Server child processes, and a TCP relay that counts bytes.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -19,19 +19,19 @@ use tokio::time::{sleep, timeout};
 
 use crate::rig::ask::ANY;
 
-/// Longest wait until a server serves or ends.
+/// Timeout for a server to start serving or to exit.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Pause between two attempts to reach a server.
+/// Delay between attempts to reach a starting server.
 const AGAIN: Duration = Duration::from_millis(5);
 
-/// A server's process. Dropping it sends SIGKILL.
+/// The child process of a benchmarked server. Dropping it sends SIGKILL.
 pub(super) struct Server {
     child: Child,
     pub(super) pid: u32,
 }
 
 impl Server {
-    /// Starts a server that writes its log to a file.
+    /// Spawns a server, appending its output to the file `log`.
     pub(super) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let log = File::options().create(true).append(true).open(log)?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
@@ -44,7 +44,7 @@ impl Server {
         Ok(self.child.kill().await?)
     }
 
-    /// Sends SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(super) async fn stop(mut self) -> anyhow::Result<()> {
         kill_process(Pid::from_raw(self.pid.try_into()?).context("a process id")?, Signal::TERM)?;
         timeout(PATIENCE, self.child.wait()).await.context("a server that does not end")??;
@@ -63,7 +63,7 @@ pub(super) fn free_address() -> anyhow::Result<SocketAddr> {
     Ok(std::net::TcpListener::bind(ANY)?.local_addr()?)
 }
 
-/// Repeats an attempt until a server that starts takes it.
+/// Retries `attempt` until it succeeds or `SERVER_TIMEOUT` passes, for use while a server starts.
 pub(super) async fn once_up<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let started = Instant::now();
     loop {
@@ -74,7 +74,7 @@ pub(super) async fn once_up<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> 
     }
 }
 
-/// A relay of TCP connections, until it is dropped.
+/// A TCP proxy that counts the bytes it forwards. It stops on drop.
 pub(super) struct TcpRelay {
     pub(super) address: SocketAddr,
     bytes: Arc<AtomicU64>,
@@ -91,14 +91,14 @@ impl TcpRelay {
         task.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                // An error ends the connection, which is all that its two ends need to know.
+                // Errors are ignored: they close the connection, which both ends will notice.
                 connections.spawn(relay(client, server, Arc::clone(&counted)));
             }
         });
         Ok(Self { address, bytes, _task: task })
     }
 
-    /// Returns the bytes so far, both ways.
+    /// Returns the total bytes forwarded in both directions.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! The work that every system gets.
+//! The workload of the peer comparison: single changes, follower restarts, a burst, and a hub crash.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -13,15 +13,15 @@ use crate::options::Options;
 use crate::report::samples::Samples;
 use crate::rig::process::{cpu_seconds, resident};
 
-/// Longest wait for a follower.
+/// Timeout for a follower to receive a change.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Pause between two reads of a follower that is behind.
+/// Interval at which a lagging follower is polled.
 const LOOK: Duration = Duration::from_millis(10);
-/// Changes whose bytes are counted.
+/// Number of single changes over which the bytes per change are averaged.
 const COUNTED_CHANGES: u64 = 10;
 const KIB: f64 = 1024.0;
 
-/// A figure of the table.
+/// A metric of the peer comparison, and a row of its table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Row {
     Acknowledged,
@@ -69,17 +69,17 @@ pub(super) const ROWS: [(Row, &str); 19] = [
 
 pub(super) type Figures = Vec<(Row, f64)>;
 
-/// The sizes of the work.
+/// Size parameters of the peer comparison's workload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sizes {
     pub(super) followers: usize,
     pub(super) documents: usize,
     pub(super) writers: usize,
     pub(super) burst: u64,
-    /// Single changes, and the pause between them.
+    /// Number of single changes to time, sent `pause` apart.
     pub(super) changes: u64,
     pub(super) pause: Duration,
-    /// Time in which the work of one step dies down.
+    /// Wait between phases, for background activity to finish.
     calm: Duration,
 }
 
@@ -97,19 +97,19 @@ impl Sizes {
     }
 }
 
-/// A system at work.
+/// State of one workload run against one system.
 struct Run<S: System> {
     system: S,
     pid: u32,
     client: S::Client,
     followers: Vec<S::Follower>,
     sizes: Sizes,
-    /// The last value that was given out. Each is new, so that each update changes something.
+    /// The last value written. Values always increase, so that no update is a no-op.
     last: Cell<u64>,
     figures: Figures,
 }
 
-/// Gives a system all the work once.
+/// Runs the whole workload once against a system.
 pub(super) async fn run<S: System>(mut system: S, sizes: Sizes) -> anyhow::Result<Figures> {
     let (pid, client) = system.start().await?;
     let mut run = Run { system, pid, client, followers: vec![], sizes, last: Cell::new(0), figures: vec![] };
@@ -125,7 +125,7 @@ pub(super) async fn run<S: System>(mut system: S, sizes: Sizes) -> anyhow::Resul
     }
     run.all_have(run.mark().await?).await?;
     run.single_changes().await.context("single changes")?;
-    run.one_follower().await.context("a follower that comes and goes")?;
+    run.one_follower().await.context("follower restarts")?;
     run.burst().await.context("a burst")?;
     run.comes(Row::CatchUpTime, Row::CatchUpBytes).await.context("a catch-up")?.stop().await?;
     run.kill().await.context("a kill")?;
@@ -133,7 +133,7 @@ pub(super) async fn run<S: System>(mut system: S, sizes: Sizes) -> anyhow::Resul
 }
 
 impl<S: System> Run<S> {
-    /// Times changes from the request until each follower has told a watcher.
+    /// Times single changes from the request until every follower's watch has delivered them.
     async fn single_changes(&mut self) -> anyhow::Result<()> {
         let seen = watch::Sender::new(vec![0; self.followers.len()]);
         let watches = self.followers.iter().enumerate().map(|(number, follower)| {
@@ -146,7 +146,7 @@ impl<S: System> Run<S> {
             has_arrived.then(Instant::now)
         };
         let changes = async {
-            // A watch may begin after the first changes.
+            // Write until the watches deliver, because they may start after the first changes.
             while timeout(self.sizes.calm, everywhere(self.mark().await?)).await.is_err() {}
             let mut times = vec![];
             for _ in 0..self.sizes.changes {
@@ -162,7 +162,7 @@ impl<S: System> Run<S> {
             anyhow::Ok(times)
         };
         let times = tokio::select! {
-            times = timeout(PATIENCE, changes) => times.context("changes do not arrive")??,
+            times = timeout(PATIENCE, changes) => times.context("changes did not reach all followers in time")??,
             ended = try_join_all(watches) => bail!("the watches ended: {:?}", ended.err()),
         };
         let [acknowledged, arrived] =
@@ -173,7 +173,7 @@ impl<S: System> Run<S> {
         Ok(())
     }
 
-    /// Counts the bytes of a further follower: when it is new, for single changes, and when it restarts.
+    /// Measures the traffic of one extra follower: its initial sync, single changes, and a restart.
     async fn one_follower(&mut self) -> anyhow::Result<()> {
         let follower = self.comes(Row::FreshTime, Row::FreshBytes).await?;
         let before = self.system.counted_bytes();
@@ -187,7 +187,8 @@ impl<S: System> Run<S> {
         self.comes(Row::ReconnectTime, Row::ReconnectBytes).await?.stop().await
     }
 
-    /// Starts the counted follower, and measures until it has a change from just before its start.
+    /// Starts the follower behind the relay, and records the time and bytes until it has a change made just before its
+    /// start.
     async fn comes(&mut self, time: Row, bytes: Row) -> anyhow::Result<S::Follower> {
         sleep(self.sizes.calm).await;
         let mark = self.mark().await?;
@@ -229,7 +230,8 @@ impl<S: System> Run<S> {
         Ok(())
     }
 
-    /// Kills the hub while each writer changes a document of its own, and looks for what was acknowledged.
+    /// Kills the hub while each writer updates its own document, restarts it, and counts the acknowledged writes that
+    /// were lost.
     async fn kill(&mut self) -> anyhow::Result<()> {
         let Self { system, client, last, sizes, .. } = self;
         let acknowledged: Vec<Cell<u64>> = vec![Cell::new(0); sizes.writers];
@@ -242,7 +244,7 @@ impl<S: System> Run<S> {
             }
         };
         let kill = async {
-            // A busy machine may need longer than one pause for the first write.
+            // On a busy machine, the first write may take longer than one cooldown.
             let started = Instant::now();
             while acknowledged.iter().all(|value| value.get() == 0) && started.elapsed() < PATIENCE / 2 {
                 sleep(sizes.calm).await;
@@ -252,8 +254,8 @@ impl<S: System> Run<S> {
         let writers = timeout(PATIENCE, join_all(acknowledged.iter().enumerate().map(write)));
         let (killed, written) = tokio::join!(kill, writers);
         killed?;
-        written.context("writers go on without a hub")?;
-        ensure!(acknowledged.iter().any(|value| value.get() > 0), "the hub took no write before the kill");
+        written.context("writers kept running after the hub was killed")?;
+        ensure!(acknowledged.iter().any(|value| value.get() > 0), "the hub acknowledged no write before the kill");
         let started = Instant::now();
         (self.pid, self.client) = self.system.start().await?;
         let mut lost = 0;
@@ -270,7 +272,8 @@ impl<S: System> Run<S> {
         self.last.get()
     }
 
-    /// Writes a new value into the first document. Followers take changes in order, so one that has it has all.
+    /// Writes a new value to document 0 as a barrier: followers apply changes in order, so one that has it has all
+    /// earlier ones.
     async fn mark(&self) -> anyhow::Result<u64> {
         let value = self.next_value();
         self.client.change(0, value).await?;
@@ -285,7 +288,8 @@ impl<S: System> Run<S> {
     }
 }
 
-/// Waits until a follower has a value of the first document. A follower that starts may fail to answer.
+/// Polls a follower until document 0 has at least the value `mark`. Read errors are retried, because the follower may
+/// still be starting.
 async fn has(follower: &impl Follower, mark: u64) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {

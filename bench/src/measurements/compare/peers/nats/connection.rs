@@ -1,6 +1,6 @@
-//! The part of the NATS client protocol that the work needs: requests, and messages to inboxes.
+//! A minimal NATS client: request-reply and subscriptions to inboxes.
 //!
-//! All requests share one connection and leave in few writes, as with the official clients.
+//! As in the official clients, all requests share one connection and their writes are coalesced.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,14 +15,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Longest wait for an answer.
+/// Timeout for the reply to a request.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Most messages that wait in one direction, or in an inbox.
+/// Capacity of the send queue and of a subscription's inbox, in messages.
 const MESSAGES_MAX: usize = 1_024;
 
-/// A connection to a server, until it is dropped.
+/// A client connection to a NATS server, closed on drop.
 pub(in super::super) struct Connection {
-    /// Start of this connection's subjects. Leaf nodes pass them on, so it is unique.
+    /// Prefix of this connection's inbox subjects. It must be unique, because leaf nodes forward subjects.
     prefix: String,
     outgoing: mpsc::Sender<Vec<u8>>,
     inboxes: Arc<Inboxes>,
@@ -32,7 +32,7 @@ pub(in super::super) struct Connection {
 #[derive(Default)]
 struct Inboxes(Mutex<Open>);
 
-/// The number of inboxes so far, and the open ones by the id of their subscription or their subject.
+/// The number of inboxes created so far, and the open inboxes by subscription id or reply subject.
 type Open = (u64, BTreeMap<String, mpsc::Sender<Vec<u8>>>);
 
 impl Connection {
@@ -48,7 +48,8 @@ impl Connection {
         let (own, pongs) = (Arc::clone(&inboxes), outgoing.clone());
         let mut task = JoinSet::new();
         task.spawn(async move {
-            // Waiting requests fail when their inboxes close, and later ones when the queue does.
+            // When either half ends, close the inboxes to fail pending requests. Later requests fail on the closed
+            // queue.
             tokio::select! {
                 _ = receive(from, &own, pongs) => {}
                 _ = send(to, queued) => {}
@@ -58,7 +59,8 @@ impl Connection {
         Ok(Self { prefix, outgoing, inboxes, _task: task })
     }
 
-    /// Subscribes to a subject of its own, for the deliveries of a consumer. These bear their original subjects.
+    /// Subscribes to a new subject for a consumer's deliveries. They carry their original subjects, so they are routed
+    /// by subscription id.
     pub(super) async fn subscribe(&self) -> anyhow::Result<(String, mpsc::Receiver<Vec<u8>>)> {
         let (id, messages) = self.inbox(MESSAGES_MAX);
         let subject = format!("{id}.deliveries");
@@ -85,7 +87,7 @@ impl Connection {
     }
 }
 
-/// Id of the subscription to all answers.
+/// Subscription id of the wildcard subscription for all replies.
 const ANSWERS: &str = "0";
 
 impl Inboxes {
@@ -113,13 +115,13 @@ async fn receive(from: OwnedReadHalf, inboxes: &Inboxes, pongs: mpsc::Sender<Vec
                 from.read_exact(&mut payload).await?;
                 payload.truncate(payload.len() - 2);
                 if let Some(inbox) = inboxes.lock().1.get(if id == ANSWERS { subject } else { id }) {
-                    // Its reader may have lost interest.
+                    // The receiver may have been dropped.
                     let _ = inbox.try_send(payload);
                 }
             }
             ["PING"] => pongs.send(b"PONG\r\n".to_vec()).await?,
             ["INFO" | "PONG" | "+OK", ..] => {}
-            _ => bail!("the server said {line:?}"),
+            _ => bail!("unexpected line from the NATS server: {line:?}"),
         }
     }
 }
