@@ -1,15 +1,14 @@
 //! Resolution: computes a site's desired configuration from the documents of its namespace.
 //!
-//! The result depends on no clock, and on no order of inputs or arrival. Replicas with equal inputs return
-//! equal bytes.
+//! The result is independent of clocks and of the order of inputs or arrival. Replicas with equal inputs return
+//! identical bytes.
 //!
-//! The layers are, from lowest to highest: profiles by priority, overrides with a selector, overrides of the
-//! site, its local override, and enforced paths. A failure affects a single site and states its reason.
-//! Resolution never panics, whatever the documents contain. Merged documents need not pass the API check.
+//! The layers are, from lowest to highest: profiles by priority, overrides with a selector, overrides of the site, its
+//! local override, and enforced paths. A failure affects a single site and states its reason. Resolution never panics,
+//! whatever the documents contain, because the merge of concurrent edits may not pass schema validation.
 //!
-//! The caller has two tasks. It must pass the revisions that [`moves`] admits the site to. It must also
-//! omit the overrides whose expiry the site has recorded. Resolution itself skips an override that
-//! `spec.expired` marks as expired.
+//! The caller must pass the revisions that rollouts select for the site (see [`moves`]), and omit the overrides whose
+//! expiry the site has recorded. Resolution itself skips an override that `spec.expired` marks as expired.
 
 mod apps;
 mod cluster;
@@ -41,17 +40,17 @@ pub use variables::{Variable, VariableOrigin};
 pub use why::{Contribution, ExplainError, Explanation, Violation, WhyNot};
 pub use why::{explain, violations, why_not};
 
-/// Digits of a revision in printed form.
+/// Number of hex digits in an abbreviated revision.
 pub const REVISION_SHORT_DIGITS: usize = 12;
 
 /// A site, as described by its `Site` document.
 #[derive(Debug, Clone, Copy)]
 pub struct SiteInput<'a> {
-    /// The namespace.
+    /// The site's namespace.
     pub namespace: &'a str,
-    /// The name.
+    /// The site's name.
     pub name: &'a str,
-    /// The labels, without the one for the region.
+    /// The site's labels, without the region label.
     pub labels: &'a BTreeMap<String, String>,
     /// The spec. Null for a site without one.
     pub spec: &'a Value,
@@ -60,7 +59,7 @@ pub struct SiteInput<'a> {
 /// A `Profile`, `Override`, `App` or `Release` of the site's namespace.
 #[derive(Debug, Clone, Copy)]
 pub struct ObjectInput<'a> {
-    /// The name.
+    /// The resource's name.
     pub name: &'a str,
     /// The spec of the revision that applies to the site.
     pub spec: &'a Value,
@@ -69,13 +68,14 @@ pub struct ObjectInput<'a> {
 /// All inputs of a site's desired configuration. The order of the lists has no effect.
 #[derive(Debug, Clone)]
 pub struct Inputs<'a> {
-    /// The site.
+    /// The site to resolve.
     pub site: SiteInput<'a>,
     /// All profiles of the namespace, matching or not.
     pub profiles: Vec<ObjectInput<'a>>,
     /// All overrides of the namespace: those with selectors and those of single sites, including local ones.
     pub overrides: Vec<ObjectInput<'a>>,
-    /// The catalog's apps. An entry `<app>/<channel>` has a version as its spec, which replaces that channel's.
+    /// The catalog's apps. An entry named `<app>/<channel>` has a version string as its spec, which overrides that
+    /// channel's version for this site.
     pub apps: Vec<ObjectInput<'a>>,
     /// The catalog's releases.
     pub releases: Vec<ObjectInput<'a>>,
@@ -83,7 +83,7 @@ pub struct Inputs<'a> {
     pub claims: BTreeMap<String, String>,
 }
 
-/// The layers, lowest first. A higher layer wins.
+/// The precedence level of a profile or override, lowest first. A higher layer wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Layer {
     /// A profile.
@@ -92,7 +92,7 @@ pub enum Layer {
     SelectorOverride,
     /// An override of the site.
     SiteOverride,
-    /// The site's local override, which people at the site write.
+    /// The site's local override, which on-site users write.
     LocalOverride,
     /// A path that a profile enforces.
     Enforced,
@@ -101,7 +101,7 @@ pub enum Layer {
 /// The desired configuration of a site.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Resolution {
-    /// The site.
+    /// The site's name.
     pub site: String,
     /// BLAKE3 of `{"apps": …, "values": …}` as RFC 8785 JSON, in hex. Empty after a failure.
     ///
@@ -117,11 +117,11 @@ pub struct Resolution {
     pub overrides: Vec<String>,
     /// Value and source by variable.
     pub variables: Value,
-    /// Conditions that operators should know about, in a fixed order.
+    /// Conditions to report to operators, in a fixed order.
     pub conditions: Vec<Condition>,
-    /// Paths to which objects of equal rank write different values.
+    /// Paths to which profiles or overrides of the same layer and priority write different values.
     pub ambiguous: Vec<Ambiguity>,
-    /// Refused writes of overrides.
+    /// Writes of overrides that were denied.
     pub denied: Vec<Denied>,
     /// The reason for a failure, if any. The site then keeps its active configuration.
     pub failed: Option<Failure>,
@@ -130,45 +130,45 @@ pub struct Resolution {
 /// A profile that applies to the site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MatchedProfile {
-    /// The name.
+    /// The profile's name.
     pub name: String,
-    /// The priority.
+    /// The profile's `spec.priority`.
     pub priority: u16,
-    /// The full revision.
+    /// The unabbreviated hash of the profile's spec.
     pub revision: String,
 }
 
-/// One condition of a resolution, in the form of Kubernetes.
+/// A Kubernetes-style status condition of a resolution.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
     /// `ResolutionFailed`, `NoProfile`, `Ambiguous`, `Denied` or `Deprecated`.
     pub type_: String,
     /// Always `True`. Conditions that do not hold are absent.
     pub status: String,
-    /// The reason as one word.
+    /// Machine-readable reason in CamelCase.
     pub reason: String,
-    /// The explanation as a sentence.
+    /// Human-readable explanation.
     pub message: String,
 }
 
-/// A path to which objects of equal rank write different values.
+/// A path to which profiles or overrides of the same layer and priority write different values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ambiguity {
     /// The path, `app <name>`, or `variable <name>`.
     pub path: String,
-    /// The objects. The winner is last.
+    /// The competing profiles or overrides, with the winner last.
     pub objects: Vec<String>,
 }
 
-/// A refused write of an override.
+/// An override's write that was denied, by an enforced path or by the site's limits on local overrides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied {
     /// The override, as `override/<name>`.
     pub object: String,
-    /// The refused path.
+    /// The denied path.
     ///
-    /// It is `vars.<name>` for a variable that an enforced value mentions, and `apps` for app entries of a
-    /// local override.
+    /// It is `vars.<name>` for a variable that an enforced value references, and `apps` for app entries of a local
+    /// override.
     pub path: String,
     /// The profile that enforces the path. `None` if the site does not allow a local override there.
     pub profile: Option<String>,
@@ -177,9 +177,9 @@ pub struct Denied {
 /// The reason why a site has no desired configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// The reason as one word, such as `TypeChange`.
+    /// Machine-readable reason in CamelCase, such as `TypeChange`.
     pub reason: &'static str,
-    /// The explanation.
+    /// Human-readable explanation.
     pub message: String,
     /// The path, if the failure concerns one.
     pub path: Option<String>,
@@ -195,7 +195,7 @@ pub fn resolve(inputs: &Inputs<'_>) -> Resolution {
     resolve_with_cluster(inputs).0
 }
 
-/// Resolves a site as [`resolve`] does, and also returns what the layers say about its cluster.
+/// Resolves a site as [`resolve`] does, and also returns the desired objects and policy for its Kubernetes cluster.
 pub fn resolve_with_cluster(inputs: &Inputs<'_>) -> (Resolution, Cluster) {
     resolution(inputs, Steps::new(inputs))
 }
@@ -249,7 +249,7 @@ pub fn revision(spec: &Value) -> String {
     bytes.map(|bytes| blake3::hash(&bytes).to_hex().to_string()).unwrap_or_default()
 }
 
-/// Returns the short form of a revision for people.
+/// Abbreviates a revision for display.
 pub fn short(revision: &str) -> &str {
     revision.get(..REVISION_SHORT_DIGITS).unwrap_or(revision)
 }
@@ -293,7 +293,7 @@ fn fill(resolution: &mut Resolution, inputs: &Inputs<'_>, mut steps: Steps<'_>) 
     Ok(Cluster::of(&steps.selected, &resolution.apps, config.objects))
 }
 
-/// The configuration of a site.
+/// The rendered values, apps and Kubernetes objects of a site.
 struct Config {
     values: Value,
     apps: Value,
@@ -302,8 +302,8 @@ struct Config {
 
 /// Computes only the configuration, at a fraction of the cost of [`resolve`].
 ///
-/// It computes no hash, no revisions and no information for people. It fails whenever [`resolve`] fails. If
-/// there are several reasons, it may report another one.
+/// Skips the hash, the revisions and the diagnostics. Fails whenever [`resolve`] fails, but may report a different
+/// reason if there are several.
 fn config<'a>(inputs: &'a Inputs<'a>) -> Result<(Config, select::Selected<'a>), Failure> {
     let mut steps = Steps::new(inputs)?;
     for layer in steps.selected.layers.iter().filter(|layer| layer.is_profile()) {
@@ -320,7 +320,7 @@ fn config<'a>(inputs: &'a Inputs<'a>) -> Result<(Config, select::Selected<'a>), 
     Ok((config, steps.selected))
 }
 
-/// The steps of a resolution. Each runs once at most, when a caller first needs its result.
+/// The stages of one resolution, each computed lazily and at most once.
 struct Steps<'a> {
     selected: select::Selected<'a>,
     ambiguous: OnceCell<Result<Vec<Ambiguity>, Failure>>,
@@ -372,7 +372,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    /// Takes the configuration tree, and resolves the apps.
+    /// Moves the rendered values out of the cache, and resolves the apps and objects.
     fn config(&mut self, inputs: &Inputs<'_>, conditions: &mut Vec<Condition>) -> Result<Config, Failure> {
         self.values()?;
         let values = self.values.take().transpose()?.unwrap_or_default();
@@ -475,7 +475,7 @@ impl Failure {
         Self { reason, message: message.into(), path: None, object: None }
     }
 
-    /// Selects one of two failures, independently of the order of the inputs.
+    /// Returns the failure whose object name sorts first, so that the choice is independent of the input order.
     fn first(self, other: Option<Self>) -> Self {
         match other {
             Some(other) if other.object < self.object => other,

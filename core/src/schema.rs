@@ -1,8 +1,7 @@
 //! The kinds of `driftless.dev/v1`: the fields of each resource and their valid values.
 //!
-//! This validation is the API check: a node applies it to the writes of its clients. It is pure and reads no
-//! clock. It never decides whether an event is a member of the set. Invalid input of any size or depth gives
-//! a list of errors that each name a field.
+//! A node applies this validation to its clients' writes. It is pure and reads no clock. It never decides whether a
+//! replicated event is accepted. Invalid input of any size or depth gives a list of errors that each name a field.
 
 pub mod duration;
 mod errors;
@@ -38,7 +37,7 @@ pub const API_VERSION: &str = "driftless.dev/v1";
 pub struct FieldError {
     /// Dotted path, such as `spec.selector.matchExpressions[0].operator`. Empty for the whole resource.
     pub field: String,
-    /// The error and, if known, its correction.
+    /// Description of the error and, if known, how to correct it.
     pub message: String,
 }
 

@@ -1,4 +1,4 @@
-//! Opening: reading what a store holds, and executing what was committed and not settled.
+//! Opening a replica: loads its metadata and replays the events that were committed but not yet flushed to segments.
 
 use crate::authority::Authority;
 use crate::ids::FleetId;
@@ -19,10 +19,9 @@ use crate::replica::{Config, OpenError, Replica};
 use crate::store::{Batch, Store, StoreError, keys};
 
 impl<S: Store> Replica<S> {
-    /// Opens the replica in `store`, or creates it in an empty one.
+    /// Opens the replica in `store`, or creates one if the store is empty.
     ///
-    /// Costs the records of the scopes and the unsettled end of the log; documents and the settled
-    /// log are not read.
+    /// Reads the scope records and the unflushed end of the shared log, but neither all documents nor the segments.
     pub fn open(mut store: S, config: Config) -> Result<Self, OpenError> {
         let mut damage = Damage::default();
         let tag = check_fleet(&mut store, &config, &mut damage)?;
@@ -59,7 +58,7 @@ impl<S: Store> Replica<S> {
 }
 
 impl Replica {
-    /// Reads what the store holds, and finishes what was interrupted.
+    /// Loads the stored state and completes interrupted work: replay, damage recovery, quarantine and decommissions.
     fn resume(&mut self, damage: Damage, is_anew: bool, config: &Config) -> Result<(), OpenError> {
         self.documents.resume(&damage, is_anew)?;
         self.conclude_damage(damage, config)?;
@@ -75,7 +74,8 @@ impl Replica {
     }
 }
 
-/// The replica compares its fleet with the one in the store's own record. It writes that record if it cannot read one.
+/// Checks that the store belongs to the configured fleet, and returns the store's tag. Writes the store's identity
+/// record if it is missing or damaged.
 fn check_fleet(store: &mut dyn Store, config: &Config, damage: &mut Damage) -> Result<u64, OpenError> {
     let stored = match store.get(keys::STORE) {
         Err(StoreError::Damaged { .. }) => {

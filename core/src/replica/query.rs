@@ -1,7 +1,7 @@
-//! Reading: views, lists, history, changes. Nothing here loads automerge.
+//! Read API of the replica: views, lists, history and the change feed. No read loads automerge.
 //!
-//! Memory lists no entries of embedded stores. For [`Kind::Entry`], the methods that name or count documents
-//! therefore scan the store, and log a failure if they cannot return it.
+//! Entries of embedded stores have no in-memory index. For [`Kind::Entry`], the methods that name or count documents
+//! therefore scan the store; those that cannot return an error log it.
 
 pub(super) mod as_of;
 pub(super) mod entries;
@@ -25,52 +25,57 @@ use crate::replica::held::states::View;
 use crate::store::{Batch, Order, StoreError, keys, prefix_end};
 
 impl Replica {
-    /// Names the events that stand last of what a hub's key wrote: `spec.heads` of a revocation with this list.
+    /// Returns the ids of the last events of a hub's key that stay valid under `list`, for `spec.heads` of a
+    /// revocation.
     ///
-    /// An event that this replica does not hold gets no name. Nothing that a site's node wrote gets one.
-    /// Costs the log of each scope in which the list ends before the chain does.
+    /// Omits events that this replica does not store, and all events of sites' nodes. Scans the log of each scope in
+    /// which the list ends before the chain does.
     pub fn heads_that_stand(&self, key: &Author, list: &List) -> Result<Heads, StoreError> {
         self.held().heads_that_stand(key, list)
     }
 
-    /// The replica drops every projection and executes all documents from their events, which gives the same.
+    /// Discards all projections and rebuilds every document from its events. The result equals the incremental state.
     ///
-    /// Costs the whole log.
+    /// Reads the whole log.
     pub fn rebuild_all(&mut self) -> Result<(), StoreError> {
         self.documents.rebuild_all()
     }
 
-    /// The last places that the replica holds of a key's chains. Events up to there stand if an operator revokes the
-    /// key now.
+    /// Returns the last stored sequence number of each chain of `key`. Events up to these stay valid if the key is
+    /// revoked now.
     ///
-    /// A chain that parts ends before its fork, or with the event that an earlier revocation names.
+    /// A forked chain ends before its fork, or at the event that an earlier revocation names.
     pub fn written_by(&self, key: &Author) -> Standing {
         self.held().written_by(key)
     }
 
-    /// The encoded records by which the fleet's authority revokes a key, for a peer that is told nothing else.
+    /// Returns the encoded records in which the fleet's authority revokes `key`, as proof for a peer that may receive
+    /// nothing else.
     ///
-    /// They hold no other events, and [`proves_revocation`](crate::authority::proves_revocation) checks them.
-    /// Of several revocations the one with the fewest parts is chosen. Empty if the key is not revoked, or ended with
-    /// its site. Costs the log of `fleet` for a revoked key.
+    /// They contain no other events, and [`proves_revocation`](crate::authority::proves_revocation) verifies them. Of
+    /// several revocations, the one with the fewest parts is chosen. The result is empty if the key is not revoked, or
+    /// was revoked by decommissioning its site. Scans the log of `fleet` if the key is revoked.
     pub fn proof_of_revocation(&self, key: &Author) -> Result<Vec<Vec<u8>>, StoreError> {
         self.held().proof_of_revocation(key)
     }
 
-    /// The replica has yet to execute so many documents with what it knows of those who wrote them.
+    /// Returns the number of outdated documents: those that await replay because the validity of their events may have
+    /// changed, for example by a revocation.
     ///
-    /// A scope of entries counts as one document, so the call reads nothing.
+    /// A scope of entries counts as one document, so the call does no IO.
     pub fn outdated(&self) -> usize {
         self.documents.outdated()
     }
 
-    /// A document's view, unless it does not exist or is deleted. Costs one read at most, and the log of its scope if
-    /// it is outdated: see [`Replica::outdated`].
+    /// Returns a document's view, or `None` if it does not exist or is deleted.
+    ///
+    /// Costs at most one read, plus a scan of the scope's log if the document is [outdated](Replica::outdated).
     pub fn get(&self, document: &Document) -> Result<Option<View>, StoreError> {
         self.documents.get(document)
     }
 
-    /// The [`View::version`] of a document, without reading it. `None` if it does not exist or is deleted.
+    /// Returns a document's [`View::version`] without loading its content, or `None` if it does not exist or is
+    /// deleted.
     pub fn version(&self, document: &Document) -> Option<u64> {
         if document.kind() == Kind::Entry {
             let record = or_logged(self.held().load_entry(document))?;
@@ -79,8 +84,9 @@ impl Replica {
         self.held().catalog.entry(document).filter(|entry| !entry.deleted).map(|entry| entry.version)
     }
 
-    /// Visits the views of several documents, in their order. Costs one read each, and one log for
-    /// every 256 outdated ones of a scope.
+    /// Calls `visit` with the view of each document, in the given order.
+    ///
+    /// Costs one read per document, plus one log scan per 256 outdated documents of a scope.
     pub fn get_each(
         &self,
         documents: &[Document],
@@ -89,8 +95,9 @@ impl Replica {
         self.documents.get_each(documents, visit)
     }
 
-    /// The documents of a kind, in one namespace or in all, that carry every label; by namespace and
-    /// name. Costs a read for each document listed. Outdated ones are listed as they were last executed.
+    /// Lists the documents of a kind that match `labels`, in one namespace or all, sorted by namespace and name.
+    ///
+    /// Costs one read per result. Outdated documents are listed in their state before the pending replay.
     pub fn list(
         &self,
         kind: Kind,
@@ -100,35 +107,37 @@ impl Replica {
         self.held().list(kind, namespace, labels)
     }
 
-    /// The events of a document in the order in which this replica took them, staged ones included;
-    /// those that a checkpoint covers may be gone. Costs a scan of the scope's log, or for an entry the
-    /// groups of its events.
+    /// Returns a document's events in log order, including staged ones. Events compacted into a checkpoint may be
+    /// absent.
+    ///
+    /// Scans the scope's log; for an entry, reads only the groups that contain its events.
     pub fn history(&self, document: &Document) -> Result<Vec<HistoryEntry>, StoreError> {
         self.held().history(document)
     }
 
-    /// The event at a position of a scope's log, unless it is not there (any more). Costs one read.
+    /// Returns the event at a position of a scope's log, or `None` if there is none or it was pruned. Costs one read.
     pub fn event_at(&self, scope: &Scope, position: u64) -> Result<Option<HistoryEntry>, StoreError> {
         self.held().event_at(scope, position)
     }
 
-    /// Reads the events of a scope after a position, about `bytes_max` bytes of its durable log but at least
-    /// one record. Costs what it reads.
+    /// Reads a page of a scope's durable events after the position `after`: about `bytes_max` bytes, but at least one
+    /// record.
     pub fn events(&self, scope: &Scope, after: u64, bytes_max: usize) -> Result<EventsRead, StoreError> {
         self.held().events(scope, after, bytes_max)
     }
 
-    /// Everything that is known of a document, deleted or not: registers, origins, conflicts.
+    /// Returns the full CRDT state of a document, even a deleted one: registers, origins and conflicts.
     pub fn state(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, StoreError> {
         self.documents.load(document)
     }
 
-    /// The names of the documents that [`Replica::list`] would list, without reading them.
+    /// Returns the names of the documents that [`Replica::list`] would return, without loading them.
     pub fn names(&self, kind: Kind, namespace: Option<&str>, labels: &LabelSelector) -> Vec<Document> {
         or_logged(self.held().select(kind, namespace, labels))
     }
 
-    /// The documents of a kind and namespace whose names begin with `prefix`, by name. Costs what it returns.
+    /// Returns the sorted names that start with `prefix` in a kind and namespace. The cost is proportional to the
+    /// result.
     pub fn names_with_prefix(&self, kind: Kind, namespace: &str, prefix: &str) -> Vec<Document> {
         if kind == Kind::Entry {
             return or_logged(self.held().select_entries(Some(namespace), prefix, &LabelSelector::new()));
@@ -136,7 +145,8 @@ impl Replica {
         self.held().catalog.with_prefix(kind, namespace, prefix)
     }
 
-    /// Up to `limit` documents of a kind that follow a namespace and a name, by both. Costs what it returns.
+    /// Returns up to `limit` document names of a kind that sort after (`namespace`, `name`), for pagination. The cost
+    /// is proportional to the result.
     pub fn names_after(&self, kind: Kind, namespace: &str, name: &str, limit: usize) -> Vec<Document> {
         if kind == Kind::Entry {
             return or_logged(self.entry_names_after(namespace, name, limit));
@@ -144,7 +154,7 @@ impl Replica {
         self.held().catalog.labels.after(kind, namespace, name).take(limit).cloned().collect()
     }
 
-    /// The number of documents of a kind, in all namespaces.
+    /// Counts the documents of a kind in all namespaces.
     pub fn count(&self, kind: Kind) -> usize {
         if kind == Kind::Entry {
             let mut count = 0;
@@ -157,7 +167,7 @@ impl Replica {
         self.held().catalog.labels.count(kind)
     }
 
-    /// The number of documents in a scope, deleted ones included.
+    /// Counts the documents in a scope, including deleted ones.
     pub fn documents_in(&self, scope: &Scope) -> usize {
         if scope.is_entries() {
             return or_logged(self.entries_in(scope));
@@ -165,7 +175,7 @@ impl Replica {
         self.held().catalog.scope(scope).map_or(0, |state| state.documents.len())
     }
 
-    /// Documents with conflicts, by kind, namespace and name, without reading those that have none.
+    /// Returns the documents that have conflicts, sorted by kind, namespace and name. Reads no other documents.
     pub fn conflicted(&self) -> Vec<Document> {
         let mut conflicted = self.held().catalog.conflicted();
         conflicted.extend(or_logged(
@@ -175,10 +185,10 @@ impl Replica {
         conflicted
     }
 
-    /// The documents of some kinds that changed last, newest first, each with the position of its last event.
+    /// Returns up to `limit` most recently changed documents of the given kinds, newest first, each with the position
+    /// of its last event.
     ///
-    /// Lists at most `limit`, deleted ones included. Reads nothing, but looks at every document of these
-    /// kinds.
+    /// Includes deleted documents. Iterates over every document of these kinds, in memory except for entries.
     pub fn last_changed(&self, kinds: &[Kind], limit: usize) -> Vec<(u64, Document)> {
         let mut newest = self.held().catalog.last_changed(kinds, limit);
         if kinds.contains(&Kind::Entry) {
@@ -197,24 +207,22 @@ impl Replica {
         newest
     }
 
-    /// Up to `limit` changes after a position, oldest first.
+    /// Returns up to `limit` changes from the change feed after the position `after`, oldest first.
     pub fn changes(&self, after: u64, limit: usize) -> Result<Vec<Change>, Expired> {
         Ok(self.documents.feed.after(after)?.take(limit).cloned().collect())
     }
 
-    /// The documents that changed after a position, and those of which a change is staged.
-    ///
-    /// The replica may name a document several times.
+    /// Iterates over the documents that changed after a position or have a staged change. May yield duplicates.
     pub fn changed(&self, after: u64) -> Result<impl Iterator<Item = &Document>, Expired> {
         Ok(self.documents.feed.after_with_staged(after)?.map(|change| &change.document))
     }
 
-    /// Reads a small record of this node's own, which is not replicated.
+    /// Reads a small node-local record. Local records are not replicated.
     pub fn local(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
         self.held().log.store().get(&keys::local(key))
     }
 
-    /// The keys of this node's own records that begin with `prefix`.
+    /// Returns the keys of the node-local records that start with `prefix`.
     pub fn local_names(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
         let start = keys::local(prefix);
         let end = prefix_end(&start).unwrap_or_default();
@@ -226,12 +234,12 @@ impl Replica {
         Ok(names)
     }
 
-    /// Flushes the store, for what was settled since the last commit.
+    /// Fsyncs the store, which makes the segments written since the last commit durable.
     pub fn flush_store(&mut self) -> Result<(), StoreError> {
         self.documents.held.log.store_mut().flush()
     }
 
-    /// Writes a small record of this node's own; durable when it returns. `None` removes it.
+    /// Writes a small node-local record, or removes it if `value` is `None`. The change is durable on return.
     pub fn set_local(&mut self, key: &str, value: Option<Vec<u8>>) -> Result<(), StoreError> {
         self.set_locals(vec![(key, value)])
     }
@@ -250,10 +258,9 @@ impl Replica {
         self.documents.held.log.store_mut().flush()
     }
 
-    /// The replica executes some outdated documents, for a commit that follows. Returns false if nothing is
-    /// left to do.
+    /// Replays a batch of outdated documents and stages the result for the next commit. Returns whether any remain.
     ///
-    /// Costs the logs of the scopes that it comes to, and 64 documents at most.
+    /// Replays at most 64 documents, and scans the logs of their scopes.
     pub fn execute_outdated(&mut self) -> Result<bool, StoreError> {
         if !self.documents.has_outdated() {
             return Ok(false);
@@ -265,10 +272,10 @@ impl Replica {
     }
 }
 
-/// Returns the result of a query that cannot report a failure of the store, or an empty one.
+/// Unwraps a query result, or logs the store error and returns the default. For queries that cannot return an error.
 fn or_logged<T: Default>(result: Result<T, StoreError>) -> T {
     result.unwrap_or_else(|error| {
-        tracing::error!(%error, "entries cannot be read");
+        tracing::error!(%error, "cannot read entries from the store");
         T::default()
     })
 }

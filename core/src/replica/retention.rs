@@ -8,9 +8,9 @@ use crate::replica::Replica;
 use crate::store::StoreError;
 
 impl Replica {
-    /// Deletes everything that is held of a scope, which left the interest of this replica.
+    /// Deletes all stored data of a scope that has left this replica's interest.
     pub fn forget(&mut self, scope: &Scope) -> Result<(), StoreError> {
-        // The next commit tells of the scopes that grew with this one.
+        // Re-stage the scopes that this commit extended, so that the next commit reports them to the caller.
         let committed = self.commit()?;
         committed.scopes.iter().for_each(|scope| self.documents.feed.stage_scope(scope));
         self.settle()?;

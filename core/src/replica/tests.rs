@@ -29,7 +29,7 @@ const HUB_A: u16 = 1;
 const HUB_B: u16 = 2;
 const EDGE: u16 = 3;
 
-/// Two hubs and an edge of one site, all holding the enrolments.
+/// Returns two hubs and one edge, each of which stores all enrolments.
 pub(super) fn fleet() -> (Replica<MemoryStore>, Replica<MemoryStore>, Replica<MemoryStore>) {
     let authority = enrolled(&[("hub-a", HUB_A), ("hub-b", HUB_B)], &[("acme", "store-17", EDGE)]);
     let mut nodes = [HUB_A, HUB_B, EDGE].map(|number| open(MemoryStore::new(), number, u64::from(number)));
@@ -141,7 +141,7 @@ fn a_replica_reopens_into_its_state_settled_or_not() {
 fn a_tail_larger_than_a_batch_is_settled_in_parts() {
     let (mut a, ..) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
-    // Each commit fills a run of its own, and there are more of them than a batch has keys.
+    // Each commit fills its own segment, and there are more segments than a batch may have keys.
     let commits = crate::store::BATCH_KEYS_MAX + 50;
     for round in 0..commits {
         let note = format!("{round:05000}");
@@ -172,7 +172,7 @@ fn a_foreign_write_is_no_member_and_leaves_nothing_behind() {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
     a.commit().unwrap();
-    // The edge's key writes a profile through a client that does not ask for permission.
+    // The edge's key writes a profile through a client that skips the permission check.
     let mut rogue = open(MemoryStore::new(), EDGE, 9);
     carry(&a, &mut rogue);
     rogue
@@ -257,7 +257,7 @@ fn a_crash_between_any_two_parts_of_settling_loses_no_effect_of_a_revocation() {
     assert!(parts > 2, "the fleet and the profiles were settled in {parts} parts");
 }
 
-/// A replica that got everything from another.
+/// Returns a new replica that is fully synced from `other`.
 fn copy_of(other: &Replica<MemoryStore>) -> Replica<MemoryStore> {
     let mut replica = open(MemoryStore::new(), HUB_B, 300);
     carry(other, &mut replica);
@@ -421,7 +421,7 @@ fn files_as_they_were_at_a_sync_reopen_with_everything_acknowledged_by_then() {
         }
         if round % 4 == 3 {
             node.settle().unwrap();
-            // A commit after settling makes what was settled durable as well.
+            // The next commit also makes the flushed segments durable.
             patch(&mut node, "p-0", json!({"spec": {"values": {"settled": round}}}));
         }
         let copy = dir.path().join(format!("copy-{round}"));
@@ -575,7 +575,7 @@ fn a_crash_at_any_time_finds_documents_and_log_in_step() {
         let reopened = open(disk, HUB_A, 101);
         let scope = document(Kind::Profile, "d0").scope();
         if reopened.digest(&scope) != reference.digest(&scope) {
-            // The commit that failed may be there, and only as a whole.
+            // The failed commit may have survived, but only as a whole.
             let (name, spec) = last.expect("only the committed events are there");
             put(&mut reference, Kind::Profile, "acme", &name, spec);
             reference.commit().unwrap();

@@ -1,7 +1,7 @@
-//! Writing: from a wanted resource to an event of this node.
+//! Local writes: turns a requested change to a resource into events signed by this node.
 //!
-//! A write that is too large for one event becomes several events of one group. They are stored, sent and merged
-//! together.
+//! A write that is too large for one event becomes several events of one group, which are stored, sent and merged
+//! atomically.
 
 pub(super) mod draft;
 pub(super) mod entries;
@@ -28,40 +28,40 @@ use crate::schema;
 use crate::schema::FieldError;
 use crate::store::StoreError;
 
-/// One change that a person or a program asks for.
+/// A request to change one document, with its audit metadata.
 #[derive(Debug, Clone)]
 pub struct Write {
-    /// Which document.
+    /// The document to change.
     pub document: Document,
-    /// What is to become of it.
+    /// The change to make.
     pub change: ChangeRequest,
-    /// On whose behalf.
+    /// The user or service account on whose behalf the change is made.
     pub by: String,
-    /// Why; may be empty.
+    /// The reason for the audit trail. May be empty.
     pub reason: String,
-    /// The clock, in milliseconds since 1970.
+    /// Wall-clock time of the write, in milliseconds since 1970.
     pub time_ms: u64,
-    /// What has to hold for the change to be made.
+    /// The condition under which the change is made.
     pub precondition: Precondition,
-    /// Which of this replica's keys writes; the node's own unless given.
+    /// Which of this replica's keys signs the write. `None` selects the node's own key.
     pub author: Option<Author>,
 }
 
 impl Write {
-    /// A change without precondition or reason, by the node's own key.
+    /// Creates a write without precondition or reason, to be signed by the node's own key.
     pub fn new(document: Document, change: ChangeRequest, by: &str, time_ms: u64) -> Self {
         let by = by.to_owned();
         let reason = String::new();
         Self { document, change, by, reason, time_ms, precondition: Precondition::None, author: None }
     }
 
-    /// The same with a reason.
+    /// Sets the reason.
     pub fn because(mut self, reason: &str) -> Self {
         self.reason = reason.to_owned();
         self
     }
 
-    /// Drafts the event that changes a document in this state. `None` if the write changes nothing.
+    /// Computes the operations and incarnation of this write against `state`. Returns `None` if it changes nothing.
     fn draft(&self, state: &DocumentState) -> Result<Option<Draft>, WriteError> {
         let exists = state.incarnation() > 0 && !state.is_deleted();
         let operations = operations(&self.document, state, exists, &self.change)?;
@@ -75,29 +75,28 @@ impl Write {
     }
 }
 
-/// What is to become of a document. Resources are whole, with `metadata` and `spec` (and `status` for
-/// kinds that a site writes).
+/// A change to a document. Resources are complete, with `metadata` and `spec` (and `status` for site-written kinds).
 #[derive(Debug, Clone)]
 pub enum ChangeRequest {
-    /// Makes it; refused if it exists.
+    /// Creates the document. Fails if it exists.
     Create(Value),
-    /// Makes it equal to the resource; refused if it does not exist.
+    /// Replaces the document with the resource. Fails if it does not exist.
     Replace(Value),
-    /// Makes it equal to the resource, whether it exists or not.
+    /// Creates the document or replaces it (upsert).
     Put(Value),
-    /// Applies an RFC 7396 merge patch; refused if it does not exist.
+    /// Applies an RFC 7396 merge patch. Fails if the document does not exist.
     MergePatch(Value),
-    /// Removes it; refused if it does not exist.
+    /// Deletes the document. Fails if it does not exist.
     Delete,
-    /// Confirms the current values of these paths (pointers), or of all, which clears their conflicts.
+    /// Resolves the conflicts at these JSON pointers, or all if the list is empty, by confirming the winning values.
     Acknowledge(Vec<String>),
-    /// Makes a change that was merged and validated before; refused if the document appeared or vanished since.
+    /// Writes a resource that is already merged and validated. Fails if the document was created or deleted since.
     Planned(Box<PlannedResource>),
 }
 
-/// A resource that was merged and validated on one state of its document.
+/// A resource that was merged and validated against one state of its document.
 ///
-/// The caller writes it with [`ChangeRequest::Planned`] as long as the document is in that state.
+/// Write it with [`ChangeRequest::Planned`], and only while the document is still in that state.
 #[derive(Debug, Clone)]
 pub struct PlannedResource {
     before: Option<Arc<Value>>,
@@ -106,79 +105,79 @@ pub struct PlannedResource {
     resource: Value,
 }
 
-/// What has to hold for a change to be made.
+/// A condition for a write, for optimistic concurrency control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Precondition {
-    /// Nothing.
+    /// The write is unconditional.
     None,
-    /// The document is at this version.
+    /// The document must be at this version.
     Version(u64),
 }
 
-/// What a write did.
+/// The result of a successful write.
 #[derive(Debug, Clone)]
 pub struct Written {
-    /// The event that names the write, or `None` if there was nothing to change.
+    /// The id of the write's event, or `None` if there was nothing to change.
     ///
-    /// A large write has several events, and the first one names it. Every replica holds all of them or none.
+    /// A large write has several events and is identified by the first. Every replica stores all of them or none.
     pub event: Option<EventId>,
-    /// The document afterwards; `None` if it is deleted.
+    /// The document after the write, or `None` if it is deleted.
     pub view: Option<View>,
 }
 
-/// Why a write was not made. State unchanged, in every case.
+/// Why a write failed. The replica's state is unchanged in every case.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// There is no such document.
+    /// The document does not exist.
     #[error("{0} does not exist")]
     NotFound(Document),
-    /// There is one already.
+    /// The document already exists.
     #[error("{0} exists already")]
     AlreadyExists(Document),
-    /// Another write was faster.
+    /// The version precondition failed, because another write came first.
     #[error("{document} is at version {found}, not at {expected}; read it again and repeat the change")]
     VersionMismatch {
-        /// Which document.
+        /// The document to be written.
         document: Document,
-        /// The version asked for.
+        /// The version that the precondition requires.
         expected: u64,
-        /// The version it has.
+        /// The document's current version.
         found: u64,
     },
-    /// The author's enrolment does not allow it.
+    /// The author's enrolment does not permit writing this document.
     #[error("this node may not write {0}")]
     Forbidden(Document),
-    /// The resource is not what its kind allows.
+    /// The resource violates its kind's schema.
     #[error("{document} is invalid: {}", errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Invalid {
-        /// Which document.
+        /// The document to be written.
         document: Document,
-        /// What is wrong, field by field.
+        /// The validation errors, by field.
         errors: Vec<FieldError>,
     },
-    /// A register breaks a limit.
+    /// A value or path exceeds a limit of registers.
     #[error(transparent)]
     Flatten(#[from] FlattenError),
     /// The change is too large for one event, or for one group of them.
     #[error("this change has {found} {what}; one change may have {limit}; make it in several steps")]
     TooLarge {
-        /// What is counted.
+        /// The quantity that is limited, such as "bytes of operations".
         what: &'static str,
         /// The limit.
         limit: usize,
-        /// How many there are.
+        /// The actual amount.
         found: usize,
     },
-    /// An author who may write the document drove its Lamport time to the limit.
+    /// An authorised writer has driven the document's Lamport time to its maximum.
     #[error("{0} has reached the largest Lamport time: delete it and revoke the key that did this")]
     Exhausted(Document),
-    /// Another run of this one signs events of its own for the same places: a copy of this node is running.
+    /// This node's chain has forked: a clone of the node signs events in the same writer epoch.
     #[error(
-        "a copy of this node writes as this very run of it, so nothing that either writes here counts: stop the \
-         copy and start this node again"
+        "a copy of this node is writing in the same writer epoch, so the writes of both are invalid: stop \
+         the copy and restart this node"
     )]
     Forked,
-    /// None of this replica's keys.
+    /// The replica does not have the requested signing key.
     #[error("this node does not hold the key {0:?}")]
     UnknownAuthor(Author),
     /// The document is too large for a checkpoint.
@@ -189,18 +188,17 @@ pub enum WriteError {
     Store(#[from] StoreError),
 }
 
-/// The events of a write, which are not staged yet.
+/// The events of a validated write, before they are staged.
 struct Drafted {
-    /// The index of the key that writes.
+    /// Index of the signing key.
     author: usize,
     events: Vec<Arc<Event>>,
 }
 
 impl Replica {
-    /// Makes a change as new events, staged until [`Replica::commit`]. Nearly every change is one event.
+    /// Applies a change as new events (nearly always one), which stay staged until [`Replica::commit`].
     ///
-    /// The resource is validated as its kind's schema says. A change that changes nothing writes
-    /// nothing.
+    /// Validates the resource against its kind's schema. A no-op change writes no event.
     pub fn write(&mut self, write: Write) -> Result<Written, WriteError> {
         self.write_in(None, write)
     }
@@ -221,7 +219,8 @@ impl Replica {
         Ok(Written { event, view })
     }
 
-    /// Checks a write. Returns `None` if it would change nothing.
+    /// Checks a write's permission, precondition and schema, and builds its events. Returns `None` if it changes
+    /// nothing.
     fn drafted(&mut self, write: &Write, batch: Option<Batch>) -> Result<Option<Drafted>, WriteError> {
         self.check_writable()?;
         let author = self.index_for(write.author)?;
@@ -243,7 +242,7 @@ impl Replica {
 
     fn check_allowed(&self, author: usize, document: &Document) -> Result<(), WriteError> {
         let held = self.held();
-        // A boot that can be closed writes nothing that has to stay.
+        // A writer epoch that can be fenced may write only site-written documents, which checkpoints preserve.
         let is_kept = held.signer.boot(author).started_ms().is_none() || document.is_site_written();
         if is_kept && held.authority.allows(&held.signer.author(author), document) {
             Ok(())
@@ -252,8 +251,8 @@ impl Replica {
         }
     }
 
-    /// Writes a checkpoint of a document that this site writes: its whole state as one event, after
-    /// which the events that it covers are dropped everywhere. `None` if the document does not exist.
+    /// Writes a checkpoint of a site-written document: one event with its whole state, which lets all replicas prune
+    /// the earlier events. Returns `None` if the document has never existed.
     pub fn checkpoint(&mut self, document: &Document, time_ms: u64) -> Result<Option<EventId>, WriteError> {
         self.check_writable()?;
         if !document.is_site_written() {
@@ -277,7 +276,7 @@ impl Replica {
         Ok(Some(self.poisoned_by(appended)?))
     }
 
-    /// The index of the key that a write asks for. The node's own key writes where it asks for none.
+    /// Returns the signer's index of `author`, or of the node's own key for `None`.
     pub(super) fn index_for(&self, author: Option<Author>) -> Result<usize, WriteError> {
         let Some(author) = author else { return Ok(OWN) };
         self.held().signer.index_of(&author).ok_or(WriteError::UnknownAuthor(author))
@@ -289,7 +288,7 @@ impl Replica {
     }
 }
 
-/// The operations that make a change, none if there is nothing to do.
+/// Validates a change and computes its register operations, which are empty for a no-op.
 fn operations(
     document: &Document,
     state: &DocumentState,
@@ -300,7 +299,7 @@ fn operations(
     let put = |resource: &Value| -> Result<Vec<Operation>, WriteError> {
         let before = exists.then(|| view::resource(document, state));
         let wanted = validated(document, before.as_ref(), resource)?;
-        // A document that is created again starts from nothing, whatever was there.
+        // A recreated document starts from an empty state.
         let fresh = DocumentState::default();
         Ok(difference(if exists { state } else { &fresh }, &wanted))
     };
@@ -316,7 +315,7 @@ fn operations(
         ChangeRequest::MergePatch(patch) => patched(document, state, patch),
         ChangeRequest::Planned(planned) => planned.operations(document, state, exists),
         ChangeRequest::Delete => Ok(delete(state)),
-        // The author has seen what lost. So it puts the winners again, and deletes what they hide.
+        // The author has seen the losing values. Rewrite the winners, and delete the registers that they shadow.
         ChangeRequest::Acknowledge(paths) => {
             let mut operations = if exists {
                 difference(state, &view::flatten(&view::resource(document, state))?)
@@ -330,7 +329,7 @@ fn operations(
     }
 }
 
-/// The registers of a resource that its kind allows, as it would be after a change of `before`.
+/// Validates `resource` as a change from `before`, and flattens it into registers.
 fn validated(
     document: &Document,
     before: Option<&Value>,
@@ -341,18 +340,20 @@ fn validated(
     Ok(view::flatten(resource)?)
 }
 
-/// What a merge patch changes, and what it names: other conflicts of the document stay listed.
+/// Computes the operations for the paths that a merge patch changes or mentions. Conflicts at other paths stay
+/// unresolved.
 fn patched(document: &Document, state: &DocumentState, patch: &Value) -> Result<Vec<Operation>, WriteError> {
     let current = || view::resource(document, state);
     let mut resource = current();
     merge_patch(&mut resource, patch);
-    // Only a resource that is invalid by itself needs the comparison with what a newer version wrote.
+    // Compare with the current resource only if validation fails, to allow fields that a newer version wrote.
     let wanted =
         validated(document, None, &resource).or_else(|_| validated(document, Some(&current()), &resource))?;
     patch_operations(state, || view::flatten(&current()), patch, &wanted)
 }
 
-/// `before` returns the registers of the present resource.
+/// Returns the operations from `state` to `wanted`, limited to the paths that change or that `patch` sets. `before`
+/// lazily returns the registers of the current resource.
 fn patch_operations(
     state: &DocumentState,
     before: impl FnOnce() -> Result<BTreeMap<String, Arc<str>>, FlattenError>,
@@ -384,8 +385,8 @@ impl PlannedResource {
         Self::patched(before, patch, resource)
     }
 
-    /// Validates a resource to which a patch led. The write settles the conflicts of the values that the merge
-    /// patch names, and leaves all others listed.
+    /// Validates the resource that a merge patch produced. Writing it resolves the conflicts only at the paths that the
+    /// patch mentions.
     pub fn patched(before: &View, patch: Value, resource: Value) -> Result<Self, WriteError> {
         Self::valid(&before.document, Some(before), Some(patch), resource)
     }
@@ -427,26 +428,26 @@ impl PlannedResource {
     }
 }
 
-/// Whether a merge patch gives a value to the register at `path`.
+/// Returns whether a merge patch sets or removes the register at `path`.
 fn names(patch: &Value, path: &str) -> bool {
     let mut at = patch;
     for key in pointer::keys(path) {
         match at.get(&*key) {
             Some(value) => at = value,
-            // What is no map decides all that is below it.
+            // A non-object value replaces the whole subtree.
             None => return !at.is_object(),
         }
     }
     !at.is_object() || at.as_object().is_some_and(serde_json::Map::is_empty)
 }
 
-/// Deletes the document as a whole and every register that is seen.
+/// Returns the operations that mark the document as deleted and delete all its registers.
 fn delete(state: &DocumentState) -> Vec<Operation> {
     let whole = Operation::Put { path: DELETED_PATH.to_owned(), value: "true".into() };
     std::iter::once(whole).chain(forget(state)).collect()
 }
 
-/// Deletes every register that is seen, so that what was written under a deletion is confirmed as gone.
+/// Returns a delete operation for every register, which also resolves conflicts with writes concurrent to a deletion.
 fn forget(state: &DocumentState) -> Vec<Operation> {
     let registers = state.registers().map(|(path, _)| path).filter(|path| *path != DELETED_PATH);
     registers.map(|path| Operation::Delete { path: path.to_owned() }).collect()

@@ -8,7 +8,7 @@ use super::select::Selected;
 use super::{Condition, Failure, Inputs, Layer};
 use crate::schema::specs::{AppSpec, ReleaseSpec};
 
-/// The layers' choice for one app.
+/// The channel or fixed version that the layers select for an app.
 #[derive(Clone, Copy)]
 enum Wanted<'a> {
     Channel(&'a str),

@@ -7,20 +7,21 @@ use serde_json::{Map, Value};
 use super::Inputs;
 use super::select::Selected;
 
-/// Fields of an App that say how a cluster installs it.
+/// Fields of an `App` that control its installation in a cluster.
 const SETTINGS: [&str; 3] = ["namespace", "needs", "valuesPath"];
 
-/// What the layers of a site say about its cluster. It is empty after a failure.
+/// The resolved Kubernetes objects and closed kinds of a site. Empty if resolution failed.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Cluster {
-    /// Patches and objects by key.
+    /// Patches and whole objects, by object key.
     ///
-    /// The field `$delete` of each lists the paths that leave the manifest first. `true` stands for all of it.
+    /// The `$delete` field of each lists the paths to remove from the manifest before merging. `true` removes the whole
+    /// manifest.
     pub objects: Map<String, Value>,
-    /// The kinds that profiles close, as they are written.
+    /// The entries of the profiles' `spec.closed`: kinds of which overrides may add or change no object.
     pub closed: BTreeSet<String>,
-    /// The apps that no profile names. Like their overrides, they may add no object of a closed kind.
+    /// The apps that only overrides add. Like those overrides, they may add no object of a closed kind.
     pub added_apps: BTreeSet<String>,
 }
 
@@ -41,9 +42,10 @@ impl Cluster {
     }
 }
 
-/// Returns how a cluster installs each app, by `<app>.<field>`. An impact shows a change of that.
+/// Returns the installation settings of each app, keyed by `<app>.<field>`, so that impact analysis shows changes to
+/// them.
 ///
-/// The hash of a configuration leaves these fields out, because nodes of the first release ignore them.
+/// The configuration hash omits these fields, because nodes of the first release ignore them.
 pub(super) fn settings(inputs: &Inputs<'_>, apps: &Value) -> Map<String, Value> {
     let used = inputs.apps.iter().filter(|app| apps.get(app.name).is_some());
     let fields = used.flat_map(|app| SETTINGS.map(|field| (app, field)));

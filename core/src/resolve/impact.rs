@@ -1,9 +1,9 @@
-//! The impact of a change: the sites that it can concern, the paths that it changes there, and the overrides
-//! that mask it.
+//! Impact analysis: the sites that a change can affect, the paths that it changes there, and the overrides that mask
+//! it.
 //!
-//! A [`Reach`] decides for many sites whether an object can matter to them, after reading its selector once.
-//! This is sufficient, because only the objects that may apply determine a site's configuration. An
-//! [`Impact`] compares two resolutions of one site.
+//! A [`SiteReach`] parses an object's selector once and then tests many sites against it. This is sufficient, because
+//! only the objects that may apply determine a site's configuration. An [`Impact`] compares two resolutions of one
+//! site.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +20,9 @@ use crate::schema::objects::element_of;
 use crate::schema::selector::Selector;
 use crate::schema::specs::{Lifecycle, OverrideSpec, ProfileSpec};
 
-/// The sites that one profile or override may concern.
+/// The set of sites that one profile or override may affect.
 ///
-/// An unreadable object may concern every site, because every site to which it might apply fails.
+/// An object with an invalid selector may affect every site, because resolution fails wherever it might apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reach<'a>(Sites<'a>);
 
@@ -34,7 +34,7 @@ enum Sites<'a> {
     Matching(Selector<'a>),
 }
 
-/// The properties of a site that selectors use.
+/// The attributes of a site that selectors match: name, labels and claims.
 #[derive(Debug, Clone)]
 pub struct Subject<'a> {
     name: &'a str,
@@ -43,7 +43,7 @@ pub struct Subject<'a> {
 }
 
 impl<'a> Reach<'a> {
-    /// Returns the sites that a profile with this spec may concern.
+    /// Returns the sites that a profile with this spec may affect.
     pub fn of_profile(spec: &'a Value) -> Self {
         match (ProfileSpec::read_lifecycle(spec), ProfileSpec::read_selector(spec)) {
             (Ok(Lifecycle::Draft | Lifecycle::Archived), _) => Self(Sites::None),
@@ -52,7 +52,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// Returns the sites that an override with this name and spec may concern.
+    /// Returns the sites that an override with this name and spec may affect.
     pub fn of_override(name: &'a str, spec: &'a Value) -> Self {
         if let Some((site, _)) = owner_of(name) {
             return Self(Sites::One(site));
@@ -61,7 +61,7 @@ impl<'a> Reach<'a> {
             .map_or(Self(Sites::Every), |selector| Self(Sites::Matching(selector)))
     }
 
-    /// Returns whether the object may matter to a site. If not, it does not affect the site's resolution.
+    /// Returns whether the object may affect a site's resolution. False is definite.
     pub fn includes(&self, site: &Subject<'_>) -> bool {
         match &self.0 {
             Sites::None => false,
@@ -73,13 +73,13 @@ impl<'a> Reach<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// Reads the properties of a site. Returns `None` for an unreadable site, to which every object may
-    /// matter.
+    /// Extracts the attributes of a site. Returns `None` if its spec is invalid, in which case every object may affect
+    /// it.
     pub fn of(inputs: &'a Inputs<'a>) -> Option<Self> {
         site_spec(inputs).ok().map(|_| Self::new(inputs.site, &inputs.claims))
     }
 
-    /// Takes the properties of a site, whether the rest of its spec is valid or not.
+    /// Extracts the attributes of a site without validating its spec.
     pub fn new(site: SiteInput<'a>, claims: &'a BTreeMap<String, String>) -> Self {
         let labels = labels_of(&site, site.spec["region"].as_str().unwrap_or_default());
         Self { name: site.name, labels, claims }
@@ -100,7 +100,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// The objects of a namespace with their selectors, read once for queries about many sites.
+/// The objects of a namespace with pre-parsed selectors, for building the inputs of many sites.
 #[derive(Debug, Clone)]
 pub struct Reaching<'a> {
     profiles: Vec<(ObjectInput<'a>, Reach<'a>)>,
@@ -131,8 +131,7 @@ impl<'a> Reaching<'a> {
         Self { profiles: profiles.collect(), overrides: wide, of_sites, apps, releases }
     }
 
-    /// Returns the inputs of one site without the objects that cannot matter to it. The site's resolution
-    /// stays equal.
+    /// Returns the inputs of one site, without the objects that cannot affect it. They resolve to the same result.
     pub fn inputs<'s>(&self, site: SiteInput<'s>, claims: BTreeMap<String, String>) -> Inputs<'s>
     where
         'a: 's,
@@ -193,7 +192,7 @@ pub struct PathChange {
     pub after: Option<Value>,
 }
 
-/// A path that overrides protect from a change at a site.
+/// A path at which overrides hide a change from a site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Masked {
     /// The path in printed form, or `app <name>`.
@@ -232,13 +231,13 @@ impl Impact {
     }
 }
 
-/// A site's configuration and the objects that it consists of.
+/// A site's configuration with the profiles and overrides that produced it, or the failure.
 type Configured<'a> = Result<(Config, Selected<'a>), Failure>;
 
 impl Standing {
     fn of(configured: &Configured<'_>, inputs: &Inputs<'_>) -> Self {
         match configured {
-            // [`resolve`] selects the reason that all other callers report.
+            // Use the reason from [`resolve`], which all other callers report.
             Err(failure) => Self::Failed(resolve(inputs).failed.unwrap_or_else(|| failure.clone())),
             Ok((_, selected)) if !selected.layers.iter().any(Applied::is_profile) => Self::NoProfile,
             Ok(_) => Self::Resolved,
@@ -289,7 +288,7 @@ fn deciding(
 ) -> Vec<String> {
     let mut found: Vec<String> = match printed.strip_prefix("app ") {
         Some(app) => {
-            // A setting of an app follows its name after a dot.
+            // App settings have the form `<app>.<field>`.
             let app = app.split('.').next().unwrap_or(app);
             let names_it = |entry: &Value| entry.get("app").and_then(Value::as_str) == Some(app);
             let layers = selected.layers.iter().filter(|layer| layer.apps.iter().any(names_it));
@@ -316,7 +315,7 @@ fn writing(selected: &Selected<'_>, enforced: &Enforced<'_>, printed: &str) -> V
     let mut found = Vec::new();
     for layer in &selected.layers {
         let mut writes = false;
-        // A tree that cannot be walked fails the site, which then has no paths.
+        // Ignore walk errors: an invalid tree fails the site, which then has no changed paths.
         let _ = layer.walk(&selected.list_keys, |at, write| {
             let meets = at.iter().zip(path.keys()).all(|(step, key)| step.name() == key);
             writes |= meets && refuse(at, write, layer, selected, enforced).is_none();

@@ -1,19 +1,19 @@
-//! Finds sites that resolve alike, so that a caller resolves only one of them.
+//! Groups sites with equal resolutions, so that a caller resolves only one per group.
 
 use serde_json::Value;
 
 use super::{Inputs, Layer, select};
 
-/// All that a resolution takes from its inputs, apart from the site's name and the catalog.
+/// A key that is equal for sites whose resolutions are equal apart from the site's name, given the same catalog.
 ///
-/// It tells specs by their place in memory. So it compares only inputs that borrow from the same objects.
+/// It identifies specs by memory address, so keys are comparable only between inputs that borrow from the same objects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Likeness<'a>(Vec<(&'a str, usize)>);
 
 impl<'a> Likeness<'a> {
-    /// Reads which objects apply to a site. Costs a tenth of a resolution.
+    /// Computes the key from the objects that apply to a site, at about a tenth of the cost of a resolution.
     ///
-    /// Returns `None` if facts of the site may matter: to a variable, to a local override, or to a failure.
+    /// Returns `None` if the result may be site-specific: with variables, a local override, or a failed selection.
     pub fn of(inputs: &Inputs<'a>) -> Option<Self> {
         let selected = select::select(inputs).ok()?;
         if selected

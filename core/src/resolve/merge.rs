@@ -24,7 +24,7 @@ pub(super) struct Merged<'a> {
 #[derive(Default)]
 pub(super) struct Enforced<'a> {
     pub(super) leaves: PathSet,
-    /// Variables that enforced leaves mention. Overrides may not set them.
+    /// Variables that enforced leaves reference, each with the enforcing layer. Overrides may not set them.
     pub(super) variables: BTreeMap<&'a str, usize>,
 }
 
@@ -52,16 +52,16 @@ pub(super) fn merge<'a>(selected: &Selected<'a>) -> Result<Merged<'a>, Failure> 
     Ok(merged)
 }
 
-/// The reason why a write of an override is refused.
+/// Why an override's write is denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// A profile enforces a leaf at, below or above the path, or closes its object.
+    /// The named profile enforces a leaf at, below or above the path, or closes the kind of its object.
     Enforced(String),
     /// The site does not allow a local override at the path.
     NotLocal,
 }
 
-/// Returns the reason for refusing a write, or `None` if the write is accepted.
+/// Returns why a write is denied, or `None` if it is accepted.
 pub(super) fn refuse(
     path: &[Step<'_>],
     write: Write<'_>,
@@ -116,13 +116,14 @@ impl<'a> Enforced<'a> {
         }
     }
 
-    /// Notes the variables in closed objects. An override would change such an object through them.
+    /// Treats the variables used in objects of closed kinds as enforced, because an override could otherwise change
+    /// those objects through them.
     fn close(&mut self, selected: &Selected<'a>) {
         if selected.layers.iter().all(|layer| layer.cluster.closed.is_empty()) {
             return;
         }
         for layer in selected.layers.iter().filter(|layer| layer.is_profile()) {
-            // The merge reports a tree that cannot be walked.
+            // Ignore walk errors: the merge reports them.
             let _ = layer.walk(&selected.list_keys, |path, write| {
                 let Some(owner) = selected.closing(path).filter(|_| !is_verbatim(path)) else {
                     return Ok(Below::Walk);
@@ -203,7 +204,8 @@ fn apply_enforced<'a>(
     let Some(paths) = &layer.enforced else { return Ok(()) };
     let mut writes = EnforcedWrites::new(paths, index);
     layer.walk(&selected.list_keys, |path, write| {
-        // Higher profiles write over some values of a replaced list later. Its elements keep their order nevertheless.
+        // Apply every write within an enforced replacement, even those that higher profiles overwrite later, so that
+        // list elements keep their order.
         if writes.contain(path, write, &enforced.leaves) || writes.is_replaced(path) {
             tree.apply(path, write, index)?;
         }
@@ -231,7 +233,7 @@ fn denied(layer: &Applied<'_>, path: String, refusal: Refusal) -> Denied {
     Denied { object: layer.title(), path, profile }
 }
 
-/// Returns the paths to which layers of equal rank write different values.
+/// Returns the paths to which objects of the same layer and priority write different values.
 pub(super) fn ambiguities(selected: &Selected<'_>) -> Result<Vec<Ambiguity>, Failure> {
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let same = |a: &Applied<'_>, b: &Applied<'_>| (a.layer, a.priority) == (b.layer, b.priority);

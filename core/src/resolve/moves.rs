@@ -1,15 +1,16 @@
-//! Admission: which content of a profile or app a site runs while rollouts move it.
+//! Rollout admission: which revision of a profile or version of an app a site runs during a rollout.
 //!
-//! A *slot* is what one rollout moves: the revision of a profile, or one channel of an app. Its *base* stands in
-//! the spec. The moving document also holds the rest, so deleting a `Rollout` changes nothing at any site:
+//! A *slot* is what one rollout changes: the revision of a profile, or one channel of an app. Its *base* value is in
+//! the spec. The profile or app also stores the rollout's progress, so deleting a `Rollout` changes nothing at any
+//! site:
 //!
-//! | field | holds |
+//! | field | content |
 //! | --- | --- |
-//! | `status.moves.<rollout>.<hub>` | a list of [`Move`]s, as one register of the hub that wrote last |
-//! | `status.since.<slot>` | the least [`Move::number`] that still counts |
+//! | `status.moves.<rollout>.<hub>` | a list of [`RolloutMove`]s, as one register of the hub that wrote last |
+//! | `status.since.<slot>` | the lowest [`RolloutMove::number`] that is still in effect |
 //!
-//! A hub writes its own register, and removes the others that it has seen. Concurrent writes therefore stand side
-//! by side, and readers join them. Nodes that know no rollouts thus build equal documents.
+//! A hub writes its own register and removes the others that it has seen. Concurrent writes therefore coexist, and
+//! readers join them. Nodes without rollout support thus still build identical documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,16 +20,16 @@ use serde_json::Value;
 use super::Subject;
 use crate::schema::Selector;
 
-/// The slot of a profile.
+/// Name of a profile's only slot, its revision.
 pub const REVISION_SLOT: &str = "revision";
 
 /// The state of a rollout. Of two concurrent states, the later variant wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum State {
-    /// Sites in reached waves take the target up.
+    /// Sites in the reached waves activate the target.
     #[default]
     Run,
-    /// Sites keep what they run, until an operator resumes.
+    /// Sites keep what they run until an operator resumes the rollout.
     Pause,
     /// Sites keep what they run, and the rollout is over.
     Abort,
@@ -36,74 +37,75 @@ pub enum State {
     Undo,
 }
 
-/// How far one rollout has moved a slot.
+/// The progress of one rollout, as stored in the status of the profile or app that it changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Move {
     /// Name of the `Rollout`.
     #[serde(skip)]
     pub rollout: String,
-    /// The hubs whose concurrent writes make up this move.
+    /// The hubs whose concurrent writes were joined into this record.
     #[serde(skip)]
     pub hubs: BTreeSet<String>,
-    /// Tells rollouts of one name apart. Sites report it when they take the target up.
+    /// Unique id, which distinguishes rollouts of the same name. Sites report it when they activate the target.
     pub id: String,
-    /// Greater than that of each earlier move of the document.
+    /// Ordinal within the document, greater than that of every earlier rollout.
     pub number: u32,
-    /// [`REVISION_SLOT`], or a channel.
+    /// What the rollout changes: [`REVISION_SLOT`], or the name of a channel.
     pub slot: String,
-    /// The base at the start: a revision or a version.
+    /// The base revision or version when the rollout started.
     pub from: String,
-    /// The target.
+    /// The target revision or version.
     pub to: String,
-    /// The state.
+    /// Whether the rollout is running, paused, aborted or undone.
     pub state: State,
-    /// Generation of the `Rollout` that gave the state. An older `Rollout` must not change the state.
+    /// Generation of the `Rollout` that set the state. An older generation must not change it.
     pub generation: u64,
-    /// How often the coordinator has admitted further sites.
+    /// Number of times the coordinator has admitted further sites.
     pub steps: u32,
-    /// The sites that the rollout may touch; all unless given.
+    /// Selector for the sites that the rollout may affect. `None` selects all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<Value>,
-    /// The reached waves.
+    /// The waves that the rollout has reached so far.
     pub waves: Vec<Reached>,
-    /// The present wave and the next one, each when it is whole. Their sites fetch the target's content ahead.
+    /// The current and the next wave, each with its final threshold. Their sites prefetch the target's content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ahead: Vec<Reached>,
-    /// Sites below a threshold that wait for a disruption budget.
+    /// Sites that rank below a wave's threshold but wait for a disruption budget.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub held_back: BTreeSet<String>,
 }
 
-/// A wave that a rollout has reached.
+/// A wave that a rollout has reached, and how far it has admitted its sites.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Reached {
-    /// The sites of the wave; all unless given.
+    /// Selector for the sites of the wave. `None` selects all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<Value>,
-    /// The wave admits sites with a lower [`Rank`].
+    /// The wave admits sites whose [`SiteRank`] is below this.
     pub threshold: Rank,
-    /// Whether the threshold is the wave's last one.
+    /// Whether the wave has reached its final threshold.
     pub is_whole: bool,
 }
 
-/// The place of a site in every rollout. JSON has it in hex, because parsers round large numbers.
+/// A site's position in the admission order of all rollouts. Serialised as a hex string, because JSON parsers round
+/// large numbers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Rank(pub u64);
 
-/// The moves of one document, newest first.
+/// The rollout records of one profile or app, newest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Moves {
     all: Vec<Move>,
     since: BTreeMap<String, u32>,
-    /// The spec's value of each slot.
+    /// The value of each slot in the spec.
     written: BTreeMap<String, String>,
 }
 
 impl Moves {
-    /// Reads a `Profile` or an `App`. It skips registers that hold no valid moves.
+    /// Parses the status of a `Profile` or an `App`, joining concurrent writes. Skips invalid registers.
     pub fn of(resource: &Value) -> Self {
         let mut all: Vec<Move> = vec![];
         for (rollout, hubs) in entries(&resource["status"]["moves"]) {
@@ -126,9 +128,9 @@ impl Moves {
         Self { all, since, written: written.collect() }
     }
 
-    /// Returns the move whose target a site runs in a slot, or `None` if the site runs the [base](Self::base).
+    /// Returns the rollout whose target a site runs in a slot, or `None` if the site runs the [base](Self::base).
     ///
-    /// `taken_up` has the ids of moves from the site's status, each with its place in the order of taking up.
+    /// `taken_up` maps the ids of the rollouts that the site reports as activated to their activation order.
     pub fn admitting(
         &self,
         slot: &str,
@@ -143,7 +145,8 @@ impl Moves {
         placed.max_by_key(|(place, _)| *place).map(|(_, found)| found)
     }
 
-    /// Returns what all other sites run. An undo wins over the concurrent finish of its rollout.
+    /// Returns the revision or version for sites that no rollout has admitted. An undo wins over the concurrent
+    /// completion of its rollout.
     pub fn base(&self, slot: &str) -> &str {
         let written = self.written(slot);
         let is_undone =
@@ -151,17 +154,17 @@ impl Moves {
         self.counting().find(is_undone).map_or(written, |undone| &undone.from)
     }
 
-    /// Returns the spec's value of a slot, which nodes that know no rollouts run. It is empty if there is none.
+    /// Returns a slot's value in the spec, or an empty string. Nodes without rollout support run this value.
     pub fn written(&self, slot: &str) -> &str {
         self.written.get(slot).map_or("", String::as_str)
     }
 
-    /// Returns all moves, also those that a finish has outdated.
+    /// Returns all rollout records, including those superseded by a completed rollout.
     pub fn all(&self) -> &[Move] {
         &self.all
     }
 
-    /// Returns the moves that can decide what a site runs.
+    /// Returns the rollouts that can still determine what a site runs: those neither superseded nor completed.
     pub fn counting(&self) -> impl Iterator<Item = &Move> {
         self.all.iter().filter(|found| {
             let has_arrived = found.from != found.to && found.to == self.written(&found.slot);
@@ -170,23 +173,23 @@ impl Moves {
         })
     }
 
-    /// Returns the moves of a slot that run or are paused.
+    /// Returns the running and paused rollouts of a slot.
     pub fn under_way(&self, slot: &str) -> impl Iterator<Item = &Move> {
         self.counting().filter(move |found| found.slot == slot && found.state <= State::Pause)
     }
 
-    /// Returns another move of the slot that is under way. Both then stand still.
+    /// Returns another running or paused rollout of the same slot. While there is one, neither admits further sites.
     pub fn rival(&self, of: &Move) -> Option<&Move> {
         self.under_way(&of.slot).find(|other| other.id != of.id)
     }
 
-    /// Returns the number for a new move.
+    /// Returns the ordinal for a new rollout.
     pub fn next_number(&self) -> u32 {
         let numbers = self.all.iter().map(|found| found.number).chain(self.since.values().copied());
         numbers.max().unwrap_or(0).saturating_add(1)
     }
 
-    /// Returns whether further sites may take the target up.
+    /// Returns whether a rollout may admit further sites.
     fn admits(&self, found: &Move) -> bool {
         found.state == State::Run && found.from == self.base(&found.slot) && self.rival(found).is_none()
     }
@@ -198,7 +201,8 @@ impl Move {
         self.includes(&self.waves, site) && !self.held_back.contains(site.name())
     }
 
-    /// Returns whether the rollout is under way, and has reached a site or reaches it with its next wave.
+    /// Returns whether the rollout is running or paused, and includes the site in a reached, the current or the next
+    /// wave.
     pub fn nears(&self, site: &Subject<'_>) -> bool {
         self.state <= State::Pause && (self.includes(&self.waves, site) || self.includes(&self.ahead, site))
     }
@@ -252,7 +256,7 @@ impl TryFrom<String> for Rank {
     }
 }
 
-/// Returns whether a selector matches a site. No selector matches all sites, and an invalid one matches none.
+/// Returns whether a selector matches a site. `None` matches all sites, and an invalid selector matches none.
 pub fn selects(selector: Option<&Value>, site: &Subject<'_>) -> bool {
     selector.is_none_or(|selector| Selector::read(selector, "").is_ok_and(|selector| site.matches(&selector)))
 }

@@ -10,17 +10,17 @@ use thiserror::Error;
 
 use crate::json::pointer;
 
-/// Longest path in printed form, in bytes.
+/// Maximum length of a printed path, in bytes.
 pub const PATH_BYTES_MAX: usize = 512;
 
-/// Deepest path, in segments.
+/// Maximum number of segments in a path.
 pub const PATH_DEPTH_MAX: usize = 32;
 
-/// A path of at least one segment.
+/// A path into a configuration tree, with at least one segment.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path(Vec<String>);
 
-/// The reason why a text is not a path.
+/// Why a string is not a valid path.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PathError {
     /// The text is empty.

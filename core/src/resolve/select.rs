@@ -25,7 +25,7 @@ pub const REGION_LABEL: &str = "driftless.dev/region";
 /// The placeholder also has `selector` and `lifecycle`. Only the sites that they select fail.
 pub const UNKNOWN_REVISION: &str = "unknownRevision";
 
-/// Name of a site's local override after the site and a dot.
+/// Suffix in the name of a site's local override, `<site>.local`.
 const LOCAL: &str = "local";
 
 /// The objects that apply to a site, lowest layer first.
@@ -55,9 +55,9 @@ pub(super) struct Applied<'a> {
     pub(super) apps: &'a [Value],
     /// Keyed lists that this profile declares.
     list_keys: Vec<(&'a str, &'a str)>,
-    /// The paths that this profile enforces, as in the resource.
+    /// The paths that this profile enforces, unparsed.
     enforced_paths: Vec<&'a str>,
-    /// The paths that this profile enforces.
+    /// The parsed enforced paths, or `None` if there are none.
     pub(super) enforced: Option<PathSet>,
 }
 
@@ -145,7 +145,7 @@ pub(super) fn select<'a>(inputs: &'a Inputs<'a>) -> Result<Selected<'a>, Failure
 }
 
 impl Selected<'_> {
-    /// Returns the highest profile that closes the object at the start of a path.
+    /// Returns the index of the highest profile that closes the kind of the object that `path` starts in.
     pub(super) fn closing(&self, path: &[Step<'_>]) -> Option<usize> {
         let [Step::Object(key), ..] = path else { return None };
         let closes = |layer: &Applied<'_>| {
@@ -171,9 +171,10 @@ impl Selected<'_> {
     }
 }
 
-/// Returns the enforced paths of a profile with an empty map or keyed list, which prevents no override.
+/// Returns the enforced paths of a profile whose value is an empty map or keyed list, and which therefore block no
+/// override.
 ///
-/// `{$replace: {}}` does prevent overrides.
+/// `{$replace: {}}` does block overrides.
 pub fn unprotected(spec: &Value) -> Vec<String> {
     let mut found = Vec::new();
     let Ok(spec) = ProfileSpec::read(spec) else { return found };
@@ -188,7 +189,7 @@ pub fn unprotected(spec: &Value) -> Vec<String> {
     }
     let mut writes = EnforcedWrites::new(&paths, 0);
     let none_higher = PathSet::default();
-    // Validation refuses a tree that cannot be walked, or its sites fail with the reason.
+    // Ignore walk errors: validation rejects such a tree, or resolution reports it.
     let _ = walk(values, &keys, |path, write| {
         let is_within = matches!(paths.relate(path), Relation::Within(_));
         if is_within && !writes.contain(path, write, &none_higher) {

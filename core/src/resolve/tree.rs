@@ -14,16 +14,16 @@ use super::writes::{Element, Step, Write, key_name, print};
 use crate::schema::objects::element_of;
 use crate::schema::values::{DELETE, NULL};
 
-/// A merged tree.
+/// The merged values and Kubernetes objects of all layers, before rendering.
 #[derive(Debug, Default)]
 pub(super) struct Tree<'a> {
     root: Slot<'a>,
     objects: Slot<'a>,
-    /// The paths of objects that a layer removed or replaced, each with that layer.
+    /// The paths within objects that a layer removed or replaced, each with that layer's index.
     cuts: Vec<(Vec<Step<'a>>, usize)>,
 }
 
-/// A place for a value. `None` after a removal.
+/// The value at one path, or `None` after a removal.
 type Slot<'a> = Option<Node<'a>>;
 
 #[derive(Debug)]
@@ -33,14 +33,14 @@ enum Node<'a> {
     Leaf { value: &'a Value, layer: usize },
 }
 
-/// A keyed list. Every element, even a removed one, keeps the place of its first appearance.
+/// A keyed list. Every element, even a removed one, keeps the position of its first appearance.
 #[derive(Debug, Default)]
 struct Keyed<'a> {
     elements: Vec<Place<'a>>,
     places: BTreeMap<Cow<'a, str>, usize>,
 }
 
-/// The place of an element, with the layer in which it first appeared.
+/// An element of a keyed list, with the layer in which it first appeared.
 #[derive(Debug)]
 struct Place<'a> {
     element: Element<'a>,
@@ -53,7 +53,7 @@ pub(super) trait Render {
     /// Renders one scalar. `layer` is the layer that wrote it, and `path` is for error messages.
     fn scalar(&mut self, value: &Value, layer: usize, path: &[&str]) -> Result<Value, Failure>;
 
-    /// Returns whether the tree is that of the objects.
+    /// Returns whether Kubernetes objects are being rendered, rather than values.
     fn is_object(&self) -> bool;
 }
 
@@ -70,7 +70,7 @@ impl<'a> Tree<'a> {
             slot = slot_below(slot, step, layer).map_err(|clash| clash.at(print(&path[..depth])))?;
         }
         if let (Write::Delete, Step::Element(element)) = (write, last) {
-            // Removing an absent element creates no place for it.
+            // Removing an absent element must not reserve a position for it.
             let list = keyed(slot).map_err(|clash| clash.at(print(parents)))?;
             if let Some(place) = list.places.get(&element.name) {
                 list.elements[*place].slot = None;
@@ -89,10 +89,10 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Renders the objects by key.
+    /// Renders the Kubernetes objects by key.
     ///
-    /// An object may patch a manifest, which resolution does not see. So its `$delete` lists the paths that leave the
-    /// manifest before the other fields merge into it. `true` stands for all of the manifest.
+    /// An object may patch a manifest, which resolution does not see. Its `$delete` therefore lists the paths to remove
+    /// from the manifest before the other fields are merged in. `true` removes the whole manifest.
     pub(super) fn render_objects(&self, render: &mut impl Render) -> Result<Value, Failure> {
         let Some(node) = &self.objects else { return Ok(Value::Object(Map::new())) };
         let mut objects = render_node(node, &mut Vec::new(), render)?;
@@ -124,7 +124,8 @@ impl<'a> Tree<'a> {
         Ok(objects)
     }
 
-    /// Returns whether a path names an object. If the values have its first key too, it names the value.
+    /// Returns whether a path refers to a Kubernetes object. If the values have its first key too, it refers to the
+    /// value.
     pub(super) fn is_object(&self, keys: &[String]) -> bool {
         let has = |root: &Slot<'_>| matches!((root, keys.first()), (Some(Node::Map(map)), Some(key)) if map.contains_key(key.as_str()));
         has(&self.objects) && !has(&self.root)
@@ -204,7 +205,7 @@ fn slot_below<'t, 'a>(
     }
 }
 
-/// Returns the keyed list at a place, and creates it if the place is empty or holds a leaf.
+/// Returns the keyed list in a slot, and creates it if the slot is empty or contains a leaf.
 fn keyed<'t, 'a>(slot: &'t mut Slot<'a>) -> Result<&'t mut Keyed<'a>, Failure> {
     if let None | Some(Node::Leaf { .. }) = slot {
         *slot = Some(Node::Keyed(Keyed::default()));

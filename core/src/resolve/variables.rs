@@ -1,8 +1,8 @@
-//! Variables: their declarations, the sources of their values, and their substitution in texts.
+//! Variables: their declarations, the sources of their values, and their substitution in strings.
 //!
-//! A variable takes the first value found in this order: overrides, the site's spec, the fact in `from`, and
-//! the default. A text that is exactly `"${x}"` keeps the type of x. Within a longer text the value is
-//! formatted. `$${` stands for a literal `${`.
+//! A variable takes the first value found in this order: overrides, the site's spec, the site attribute in `from`, and
+//! the default. A string that is exactly `"${x}"` keeps the type of x. Within a longer string the value is formatted.
+//! `$${` escapes a literal `${`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,7 +17,7 @@ use crate::schema::variables::{Declaration, Fact};
 /// The value of a variable and its source.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Variable {
-    /// The value.
+    /// The resolved value.
     pub value: Value,
     /// The source: `override/<name>`, `site`, `from site.labels.country` or `default of profile/<name>`.
     pub source: String,
@@ -30,7 +30,7 @@ pub enum VariableOrigin<'a> {
     Override(&'a str),
     /// `spec.vars` of the site.
     Site,
-    /// A fact of the site, such as `site.labels.country`.
+    /// An attribute of the site, such as `site.labels.country`.
     Fact(&'a str),
     /// The declaration in the profile with this name.
     Default(&'a str),
@@ -119,7 +119,7 @@ fn value_of(
     Ok(Some(variable))
 }
 
-/// Substitutes variables in one text of a profile.
+/// Substitutes variables in one string of a profile.
 pub(super) fn substitute(text: &str, variables: &Variables) -> Result<Value, String> {
     if !text.contains("${") {
         return Ok(Value::from(text));
@@ -212,7 +212,7 @@ pub(crate) fn look_up<'v>(name: &str, variables: &'v Variables) -> Result<&'v Va
     }
 }
 
-/// Returns the text of a fact, or `None` if it is empty or unknown.
+/// Returns the value of a site attribute, or `None` if it is unset.
 fn known<'s>(fact: &Fact, selected: &'s Selected<'_>) -> Option<&'s str> {
     let filled = |text: &'s str| Some(text).filter(|text| !text.is_empty());
     match fact {

@@ -1,4 +1,5 @@
-//! Explains values and unmatched profiles, and lists the refused writes of a new override.
+//! Provenance: explains where a value comes from and why a profile does not match, and lists the denied writes of a new
+//! override.
 
 use serde_json::{Map, Value};
 use thiserror::Error;
@@ -13,7 +14,7 @@ use super::{Failure, Inputs, Layer, ObjectInput, Render, Steps, revision};
 use crate::schema::objects;
 use crate::schema::specs::{Lifecycle, ProfileSpec};
 
-/// The explanation of a value.
+/// The provenance of the value at one path of a site's configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Explanation {
     /// The path in printed form.
@@ -24,20 +25,20 @@ pub struct Explanation {
     pub source: Contribution,
     /// The writes that lost, lowest first. For a map, the other layers that wrote within it.
     pub shadowed: Vec<Contribution>,
-    /// Refused writes.
+    /// Writes of overrides to this path that were denied.
     pub denied: Vec<Contribution>,
-    /// Whether objects of equal rank write different values at the path or below it.
+    /// Whether objects of the same layer and priority write different values at, above or below the path.
     pub ambiguous: bool,
     /// For a map, the paths of the leaves that layers wrote below it.
     pub leaves: Vec<String>,
-    /// The variables that the source, or a losing profile, mentions.
+    /// The variables that the winning write or a shadowed profile references.
     pub variables: Vec<(String, Option<Variable>)>,
 }
 
 /// One object's write to a path.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Contribution {
-    /// The layer.
+    /// The precedence level of the write.
     pub layer: Layer,
     /// The kind of the object.
     pub kind: &'static str,
@@ -55,10 +56,10 @@ pub struct Contribution {
     pub value: Value,
 }
 
-/// The reason why there is no explanation.
+/// Why a value cannot be explained.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ExplainError {
-    /// The text is not a path.
+    /// The path cannot be parsed.
     #[error("{0}")]
     Path(#[from] PathError),
     /// No object that applies to the site writes the path.
@@ -78,13 +79,13 @@ pub enum WhyNot {
     Unknown,
     /// The profile is not published.
     Lifecycle(Lifecycle),
-    /// The profile's selector has this failed term.
+    /// The profile's selector does not match; the string describes the failing term.
     Selector(String),
-    /// The profile or the site cannot be read.
+    /// The spec of the profile or the site is invalid.
     Invalid(String),
 }
 
-/// A write that an override must not make.
+/// An override's write that a site would deny.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
     /// Field of the override, such as `spec.values.net.policy`.
@@ -134,7 +135,7 @@ pub(super) fn explain_path(steps: &Steps<'_>, path: &Path) -> Result<Explanation
     let is_object = merged.tree.is_object(path.keys());
     let mut render = Render { selected, variables, is_object };
     let value = merged.tree.render_at(path.keys(), &mut render)?;
-    // Only profiles have substituted variables, including profiles that an override beat.
+    // Variables are substituted only in profiles, including those that an override shadows.
     let mut names: Vec<String> = Vec::new();
     let is_verbatim =
         is_object && matches!(path.keys(), [key, field, ..] if objects::is_verbatim(key, field));
@@ -222,7 +223,7 @@ pub fn violations(inputs: &Inputs<'_>, name: &str, spec: &Value) -> Vec<Violatio
         if layer.layer == Layer::LocalOverride && !layer.apps.is_empty() {
             note("spec.apps".to_owned(), Refusal::NotLocal);
         }
-        // Validation refuses a tree that cannot be walked. Violations found before the error still count.
+        // Ignore walk errors: validation rejects such a tree. Violations found before the error still count.
         let _ = layer.walk(&selected.list_keys, |path, write| {
             if let Some(refusal) = refuse(path, write, layer, &selected, &enforced) {
                 let field = if let [Step::Object(_), ..] = path { "objects" } else { "values" };
@@ -234,7 +235,7 @@ pub fn violations(inputs: &Inputs<'_>, name: &str, spec: &Value) -> Vec<Violatio
     violations
 }
 
-/// The writes found for the queried path.
+/// Collector of the writes that affect the queried path.
 struct Found<'q> {
     query: &'q Path,
     standing: Vec<Contribution>,

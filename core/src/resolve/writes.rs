@@ -66,7 +66,7 @@ pub(super) struct ListKeys<'a> {
     children: BTreeMap<String, ListKeys<'a>>,
 }
 
-/// A set of paths that stores the owner of each.
+/// A trie of paths, each with the index of the layer that owns it.
 #[derive(Debug, Default)]
 pub(super) struct PathSet {
     owner: Option<usize>,
@@ -156,7 +156,7 @@ where
     F: FnMut(&[Step<'a>], Write<'a>) -> Result<Below, Failure>,
 {
     if let Some(marker) = [DELETE, NULL, REPLACE].into_iter().find(|marker| values.contains_key(*marker)) {
-        let message = format!("{marker} stands below a key, not at the root of values");
+        let message = format!("{marker} must be nested under a key, not at the root of values");
         return Err(Failure::new("InvalidValues", message));
     }
     Walk { path: Vec::new(), visit }.map(values, Some(keys), None)
@@ -172,7 +172,7 @@ where
         walk.path = vec![Step::Object(key)];
         key.parse::<ObjectKey>().map_err(|why| Failure::new("InvalidObjects", why))?;
         if !object.get(REPLACE).unwrap_or(object).is_object() || object.get(NULL).is_some() {
-            return Err(Failure::new("InvalidObjects", "is no map").at(print(&walk.path)));
+            return Err(Failure::new("InvalidObjects", "must be a map").at(print(&walk.path)));
         }
         walk.value(object, None)?;
     }
@@ -216,12 +216,12 @@ pub(super) fn pointer(spec: &Value, path: &[Step<'_>]) -> String {
     out
 }
 
-/// What names the elements of a keyed list.
+/// How the elements of a keyed list are identified.
 #[derive(Clone, Copy)]
 enum Naming<'a> {
-    /// This field, which `listKeys` declares.
+    /// By this field, which `listKeys` declares.
     Declared(&'a str),
-    /// The rule of Kubernetes for the list of this name.
+    /// By the Kubernetes merge key for the list of this name.
     Kubernetes(&'a str),
 }
 
@@ -282,7 +282,7 @@ where
         }
     }
 
-    /// Returns what names the elements of the list at the current path, if it is keyed.
+    /// Returns how the elements of the list at the current path are identified, or `None` if it is not keyed.
     fn naming(&self, items: &[Value], keys: Option<&ListKeys<'a>>) -> Option<Naming<'a>> {
         match self.path[..] {
             [Step::Object(_), .., Step::Key(list)] => {
@@ -331,7 +331,7 @@ where
                     return Err(self.invalid("an element is deleted by its key and $delete: true alone"));
                 }
                 None if map.contains_key(NULL) || map.contains_key(REPLACE) => {
-                    return Err(self.invalid("$null and $replace stand below a key, not in a keyed list"));
+                    return Err(self.invalid("$null and $replace must be nested under a key, not used as elements of a keyed list"));
                 }
                 None if map.len() == 1 => self.write(Write::EmptyMap)?,
                 None => self.map(map, keys, Some(key_field))?,

@@ -1,4 +1,5 @@
-//! Durations in Go's format, with days: `90s`, `1.5h`, `1h30m`, `2d`. Checks and users of a duration share this parser.
+//! Durations in Go's format, extended with days: `90s`, `1.5h`, `1h30m`, `2d`. Validation and all consumers share this
+//! parser.
 
 const UNITS: [(&str, u128); 8] = [
     ("ns", 1),
@@ -10,10 +11,10 @@ const UNITS: [(&str, u128); 8] = [
     ("h", 3_600_000_000_000),
     ("d", 86_400_000_000_000),
 ];
-/// Digits of a fraction that count. Further ones are below a nanosecond of any unit.
+/// Maximum number of significant fractional digits. Further ones are below a nanosecond in any unit.
 const FRACTION_DIGITS_MAX: usize = 18;
 
-/// Parses a duration to whole milliseconds. Returns `None` for other text, and for more than 64 bits.
+/// Parses a duration to whole milliseconds. Returns `None` if it is malformed or overflows 64 bits.
 pub fn milliseconds(text: &str) -> Option<u64> {
     let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
     let value = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<u128>().ok() };

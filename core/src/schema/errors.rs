@@ -26,5 +26,5 @@ pub(super) fn join(at: &str, key: &str) -> String {
     out
 }
 
-/// Most errors that one validation reports.
+/// Maximum number of errors that one validation reports.
 pub const ERRORS_MAX: usize = 50;

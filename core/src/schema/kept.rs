@@ -1,13 +1,14 @@
-//! Unknown fields and unusual times that a write leaves unchanged.
+//! Version-skew tolerance: exempts unknown fields and non-standard timestamps from validation if a write leaves them
+//! unchanged.
 //!
-//! Another version may have written them. This version must accept changes of the fields that it knows.
+//! Another version may have written them, and this version must still accept changes to the fields that it knows.
 
 use serde_json::{Map, Value};
 
 use super::shape::{SELECTOR_FIELDS, Shape};
 
-/// Returns the value without unknown fields that are equal in `before`. Times that are equal there get the form
-/// of RFC 3339. List elements are compared by position.
+/// Returns `value` without the unknown fields that are equal in `before`, and with unchanged timestamps normalised to
+/// RFC 3339. List elements are compared by index.
 pub(super) fn without_kept(value: &Value, before: &Value, shape: &Shape) -> Value {
     match (value, shape) {
         (Value::Object(map), Shape::Fields(fields)) => {

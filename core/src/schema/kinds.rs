@@ -8,7 +8,7 @@ use super::shape::{Field, field, required};
 use super::specs::{check_digest, check_duration, check_portion, check_time};
 use crate::resolve::path::Path;
 
-/// A kind, as API discovery and validation need it.
+/// The schema of a kind and its names for API discovery.
 #[derive(Debug, Clone, Copy)]
 pub struct Kind {
     /// Name of the kind, as in `kind:`.
@@ -396,7 +396,7 @@ const ROLLOUT: &[Field] = &[
     ),
 ];
 
-/// A count, or a percentage as text.
+/// A count, or a percentage as a string.
 #[expect(non_upper_case_globals, reason = "reads as the other shapes in the tables")]
 const Portion: Shape = Value(check_portion);
 

@@ -5,10 +5,10 @@
 
 use serde_json::Value;
 
-/// The longest name, in bytes.
+/// Maximum length of a name, in bytes.
 pub const NAME_BYTES_MAX: usize = 253;
 
-/// The longest label of a name (the part between dots), label name and label value, in bytes.
+/// Maximum length in bytes of a DNS label (the part of a name between dots), a label name and a label value.
 pub const LABEL_BYTES_MAX: usize = 63;
 
 /// Checks an RFC 1123 label: lowercase letters, digits and inner dashes, at most 63 bytes.
@@ -63,7 +63,7 @@ pub fn check_label_key(key: &str) -> Result<(), String> {
     check_key("label", key)
 }
 
-/// Checks an annotation key, which follows the rule of label keys in any case.
+/// Checks an annotation key: the rule for label keys, but case-insensitive.
 pub fn check_annotation_key(key: &str) -> Result<(), String> {
     check_key("annotation", &key.to_lowercase())
 }

@@ -1,4 +1,4 @@
-//! Kubernetes objects in profiles and overrides: their keys, the lists that merge by element, and their check.
+//! Kubernetes objects in profiles and overrides: their keys, the lists that merge by element, and their validation.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,7 +10,7 @@ use super::errors::{Errors, join};
 use super::names::{check_dns_label, check_name, type_name};
 use super::values::{DELETE, REPLACE};
 
-/// Field of a Secret that names, by key, where the site has each value.
+/// Field of a Secret that maps each key to the site-local file or Secret that supplies its value.
 pub const DATA_FROM: &str = "dataFrom";
 
 /// The name of an object, written as `[GROUP/]KIND/[NAMESPACE/]NAME`.
@@ -20,20 +20,21 @@ pub const DATA_FROM: &str = "dataFrom";
 pub struct ObjectKey {
     /// The API group. It is empty for the core group.
     pub group: String,
-    /// The kind.
+    /// The Kubernetes kind, such as `Deployment`.
     pub kind: String,
-    /// The namespace. It is empty for a kind of the whole cluster.
+    /// The namespace, or empty for a cluster-scoped kind.
     pub namespace: String,
-    /// The name.
+    /// The object's `metadata.name`.
     pub name: String,
 }
 
-/// A kind in one namespace or in all, written as `[GROUP/]KIND[/NAMESPACE]`.
+/// A Kubernetes kind of which overrides may add or change no object, in one namespace or all. Written as
+/// `[GROUP/]KIND[/NAMESPACE]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed(ObjectKey);
 
 impl ObjectKey {
-    /// Makes a key from its parts, without a check.
+    /// Creates a key from its parts, without validation.
     pub fn new(group: &str, kind: &str, namespace: &str, name: &str) -> Self {
         Self { group: group.into(), kind: kind.into(), namespace: namespace.into(), name: name.into() }
     }
@@ -140,12 +141,13 @@ pub fn field_at<'v>(object: &'v Value, path: &[String]) -> Option<&'v Value> {
     })
 }
 
-/// Returns whether a field of an object takes no variables. Scripts in ConfigMaps contain `${HOME}`.
+/// Returns whether a field of an object is exempt from variable substitution. ConfigMap data is, because scripts
+/// contain strings like `${HOME}`.
 pub(crate) fn is_verbatim(key: &str, field: &str) -> bool {
     key.starts_with("ConfigMap/") && matches!(field, "data" | "binaryData")
 }
 
-/// Checks `spec.objects` beyond its form as a tree.
+/// Validates the keys of `spec.objects`, their consistency with the objects, and that Secrets contain no data.
 pub(super) fn check_objects(spec: &Map<String, Value>, errors: &mut Errors) {
     for (text, object) in spec.get("objects").and_then(Value::as_object).into_iter().flatten() {
         let at = join("spec.objects", text);
@@ -214,7 +216,7 @@ fn check_secret(object: &Value, at: &str, errors: &mut Errors) {
     }
 }
 
-/// Splits a text into group, kind and the parts after them.
+/// Splits an object key into group, kind and the remaining segments.
 fn split_kind(text: &str) -> Result<(&str, &str, Vec<&str>), String> {
     let is_kind = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_uppercase()) && part.bytes().all(|b| b.is_ascii_alphanumeric())

@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
-/// The versions that begin with some numbers: `2.x`, `2.4.x`, or `x` for all.
+/// The versions that share a numeric prefix: `2.x`, `2.4.x`, or `x` for all.
 ///
-/// As in Helm, `*` may stand for `x`, and `-0` at the end admits prereleases.
+/// As in Helm, `*` is an alias of `x`, and the suffix `-0` includes prereleases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Series {
     numbers: Vec<u64>,

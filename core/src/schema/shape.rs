@@ -20,7 +20,7 @@ use crate::resolve::path::Path;
 pub enum Shape {
     /// A string.
     Text,
-    /// A string of one of the listed words.
+    /// A string from a fixed list (an enum).
     Word(&'static [&'static str]),
     /// A string that a function accepts.
     Checked(fn(&str) -> Result<(), String>),
@@ -46,7 +46,7 @@ pub enum Shape {
     Selector,
     /// A list of paths in dotted form.
     Paths,
-    /// A map of paths to words.
+    /// A map from dotted paths to non-empty strings.
     PathMap,
     /// A configuration tree. It allows the markers `$delete`, `$null` and `$replace`, but no nulls.
     Tree,
@@ -136,7 +136,7 @@ pub(super) fn check(value: &Value, shape: &Shape, at: &str, errors: &mut Errors)
     }
 }
 
-/// Returns the text "; did you mean …?" if a known name is similar, and an empty text otherwise.
+/// Returns the hint "; did you mean …?" if a known name is similar, and an empty string otherwise.
 pub(super) fn did_you_mean<'a>(found: &str, known: impl Iterator<Item = &'a str>) -> String {
     let limit = (found.chars().count() / 3).clamp(1, 3);
     known
@@ -248,7 +248,7 @@ fn expect_text(value: &Value, at: &str, errors: &mut Errors, rule: impl FnOnce(&
     }
 }
 
-/// Advises quotes. The advice never shows a number, because `1.10` arrives as 1.1 and `0x1f` as 31.
+/// Returns a hint to quote a value. It never shows a number, because `1.10` arrives as 1.1 and `0x1f` as 31.
 fn quoting(value: &Value, separator: &str) -> String {
     match value {
         Value::Bool(value) => format!("quote it{separator} \"{value}\""),

@@ -1,7 +1,7 @@
-//! Strays: events that stand beyond a fork, and that a member may have been built on.
+//! Buffer of strays: events at or beyond a fork of their chain, on which an accepted event may depend.
 //!
-//! They pass by when a peer shows a chain that parts. The replica keeps some for a while in memory. It takes a stray
-//! into its log before a member that needs it.
+//! Strays arrive when a peer sends a forked chain. The replica buffers a bounded number in memory, and appends one to
+//! its log only before an event that needs it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,23 +17,23 @@ use crate::replica::merge::context::{Check, Known};
 use crate::replica::merge::{Admission, MergeError, Merged, ProtocolViolation, Want};
 use crate::store::StoreError;
 
-/// The replica keeps at most this many strays, and this many bytes of them. It drops the oldest first.
+/// Limits of the stray buffer, in events and in bytes. The oldest strays are evicted first.
 const STRAYS_MAX: usize = 4_096;
 const STRAYS_BYTES_MAX: usize = 8 << 20;
 
-/// The replica keeps here what may be needed of branches.
+/// Bounded in-memory buffer of events from forked branches, which later events may depend on.
 #[derive(Debug, Default)]
 pub(super) struct Strays {
     events: BTreeMap<EventId, (Arc<Event>, Arc<[u8]>)>,
-    /// From the oldest on.
+    /// Event ids in insertion order, oldest first.
     order: VecDeque<EventId>,
     bytes: usize,
-    /// Peers sent something of these scopes that was built on a branch which the replica lacks.
+    /// Scopes in which a received event depends on a forked branch that the replica lacks.
     needy: BTreeSet<Scope>,
 }
 
 impl Strays {
-    /// The replica keeps an event of a group. At the limit it drops the oldest.
+    /// Buffers one event of a group, and evicts the oldest strays if a limit is exceeded.
     fn keep(&mut self, group: &Group, event: &Arc<Event>) {
         if self.events.contains_key(&event.id()) {
             return;
@@ -54,19 +54,21 @@ impl Strays {
         Some(stray)
     }
 
-    /// The replica asks peers for all that they hold of the chains of a scope that part.
+    /// Returns whether peers should be asked for all events of the scope's forked chains.
     pub(super) fn are_needed(&self, scope: &Scope) -> bool {
         self.needy.contains(scope)
     }
 
-    /// The replica took something of a scope, and so holds what that was built on.
+    /// Stops requesting a scope's forked chains. Called when an event of the scope was accepted, so its dependencies
+    /// are stored.
     pub(super) fn served(&mut self, scope: &Scope) {
         self.needy.remove(scope);
     }
 }
 
 impl Admission {
-    /// A group passes by that stands, at least in part, beyond the fork of its chain.
+    /// Handles a group of a chain that forks at `fork_seq`: buffers its events from the fork on as strays, and appends
+    /// those that the replica is missing to the log.
     pub(in crate::replica) fn pass_by(
         &mut self,
         documents: &mut Documents,
@@ -92,9 +94,10 @@ impl Admission {
         Ok(())
     }
 
-    /// The stray that enrols an author in a scope, if there is one.
+    /// Returns the buffered stray that enrols `author` in `scope`. If there is none, requests the scope's forked
+    /// chains.
     ///
-    /// Peers hold what the author wrote before the fork was known, and so they hold its enrolment.
+    /// Peers store what the author wrote before the fork was known, so they also store its enrolment.
     pub(super) fn stray_enrolling(
         &mut self,
         documents: &mut Documents,
@@ -113,7 +116,7 @@ impl Admission {
         found
     }
 
-    /// The replica asks peers for all that they hold of the chains of a scope that part.
+    /// Marks a scope so that peers are asked for all events of its forked chains, if it has any.
     fn need_strays(&mut self, documents: &mut Documents, scope: &Scope) {
         let state = documents.held.catalog.scope(scope);
         if state.is_some_and(|state| state.vector.iter().any(|(_, head)| head.fork_place().is_some())) {
@@ -121,9 +124,9 @@ impl Admission {
         }
     }
 
-    /// The replica takes a stray into its log, because a member was built on it. It first takes those below the stray.
+    /// Appends a stray to the log, preceded by the strays it depends on, because an accepted event needs it.
     ///
-    /// False if one of them is not there.
+    /// Returns false if one of them is not buffered or fails its checks.
     pub(super) fn take_stray(
         &mut self,
         documents: &mut Documents,
@@ -176,7 +179,7 @@ impl Admission {
         Ok(())
     }
 
-    /// The replica takes those events of a passing group into its log that it misses beyond a fork.
+    /// Appends to the log the buffered strays of this group's chain that the replica is missing beyond the fork.
     fn search_in(
         &mut self,
         documents: &mut Documents,
@@ -187,7 +190,7 @@ impl Admission {
         let scope = group.scope();
         let chain = group.chain();
         documents.named.pass_by(group);
-        // `meet` removes each that is taken.
+        // Terminates because `meet` removes each admitted event from the missing ones.
         while let Some(next) = documents.named.next_missing(scope, chain)
             && self.strays.events.contains_key(&next)
         {

@@ -1,12 +1,12 @@
-//! Reading at a past time: the events of a scope page by page, and a document as it was.
+//! Point-in-time reads: the state of a document at a past time, or before or without an event.
 //!
-//! A document as of a time is what its events come to that are not later: the same at every replica that
-//! holds them, whenever they arrived. An event counts from the greatest time among its own and those that
-//! it depends on, so that a clock that was behind does not tear a cause from its effect. An event from a clock
-//! that was over a year ahead counts from its first effect. What is void now
-//! counts as void then. Checkpoints end the past: what they cover is not to be had any more.
+//! The state as of a time results from the events whose effective time is not later, so it is the same on every replica
+//! that stores them, whatever their arrival order. An event's effective time is the maximum of its own timestamp and
+//! those of its dependencies, so a slow clock cannot put an effect before its cause. An event whose clock was over a
+//! year ahead takes the time of its first dependent. An event that is invalidated now is also invalidated in the past.
+//! States compacted into a checkpoint are no longer available.
 //!
-//! Nothing here changes the replica, and a page is all that is read at a time.
+//! Nothing here modifies the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,32 +19,33 @@ use crate::replica::held::history::HistoryEntry;
 use crate::replica::held::states::View;
 use crate::replica::query::writes::names;
 
-/// A document as it was.
+/// A past state of a document.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Past {
-    /// What was known of it.
+    /// The CRDT state at that point.
     pub state: DocumentState,
-    /// Position of the last of the events that made it so, in this replica's log.
+    /// Position in this replica's log of the last event that contributed to the state.
     pub version: u64,
 }
 
-/// Why a document cannot be shown as it was. Nothing was changed.
+/// Why a past state of a document cannot be computed.
 #[derive(Debug, thiserror::Error)]
 pub enum PastError {
-    /// A checkpoint, or the snapshot of a trim, took the place of what was before.
-    #[error("its history is kept from {since_ms} ms on; a checkpoint stands for what was before")]
+    /// The required history was compacted into a checkpoint or a trim's snapshot.
+    #[error("its history is kept from {since_ms} ms on; earlier events were compacted into a checkpoint")]
     Forgotten {
         /// The time of the oldest state that can still be shown, in milliseconds since 1970.
         since_ms: u64,
     },
-    /// The events do not make a document.
+    /// The events cannot be replayed into a document state.
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
 }
 
 impl Replica {
-    /// The documents of a kind, in one namespace or in all, of which anything is known, deleted ones too.
-    /// Reads nothing, but looks at every scope.
+    /// Returns the names of all known documents of a kind, including deleted ones, in one namespace or all.
+    ///
+    /// Iterates over every scope, in memory except for entries.
     pub fn names_ever(&self, kind: Kind, namespace: Option<&str>) -> Vec<Document> {
         if kind == Kind::Entry {
             let mut names = vec![];
@@ -58,7 +59,7 @@ impl Replica {
 }
 
 impl Past {
-    /// The resource, unless it did not exist.
+    /// Returns the resource view of this state, or `None` if the document did not exist or was deleted.
     pub fn view(&self, document: &Document) -> Option<View> {
         self.state.is_live().then(|| View {
             document: document.clone(),
@@ -68,8 +69,9 @@ impl Past {
     }
 }
 
-/// A document as of a time, in milliseconds since 1970: what those of its events come to that are not later.
-/// `history` holds all of them that are held, in log order. `None` if there was nothing yet.
+/// Returns a document's state at `time_ms` (milliseconds since 1970), or `None` if it had no events yet.
+///
+/// `history` must contain all stored events of the document, in log order.
 pub fn as_of(history: &[HistoryEntry], time_ms: u64) -> Result<Option<Past>, PastError> {
     let times = times(history);
     let included = |entry: &HistoryEntry| times[&entry.event.id()] <= time_ms;
@@ -77,8 +79,7 @@ pub fn as_of(history: &[HistoryEntry], time_ms: u64) -> Result<Option<Past>, Pas
     executed(history, &included)
 }
 
-/// A document as the author of one of its events had it before that event: what it depends on, directly or
-/// not. `None` if there was nothing yet.
+/// Returns the state on which `event` was written: the result of its transitive dependencies. `None` if it has none.
 pub fn before(history: &[HistoryEntry], event: &EventId) -> Result<Option<Past>, PastError> {
     let times = times(history);
     let by_id: BTreeMap<EventId, &HistoryEntry> =
@@ -106,10 +107,11 @@ pub fn before(history: &[HistoryEntry], event: &EventId) -> Result<Option<Past>,
     executed(history, &included)
 }
 
-/// Returns the state that some events of a history make, or `None` if `included` selects none.
+/// Replays the events of `history` that `included` selects and returns the state, or `None` if it selects none.
 ///
-/// The selection must contain the dependencies of its events, as far as the history has them. A prefix of the history
-/// does. Fails with [`PastError::Forgotten`] if it leaves out the snapshot of a trim. Values name their own events.
+/// The selection must contain the dependencies of its events, as far as the history has them; any prefix of the history
+/// does. Fails with [`PastError::Forgotten`] if it omits the snapshot of a trim. Values are attributed to individual
+/// events, not to whole writes.
 pub fn state_from(
     history: &[HistoryEntry],
     included: &dyn Fn(&HistoryEntry) -> bool,
@@ -122,10 +124,11 @@ pub fn state_from(
     Ok(Some(Past { state, version }))
 }
 
-/// A document as if one of its events had had no effect. Of one that deleted the document: as if its incarnation had
-/// never been deleted, so also without what was written knowing of a deletion.
+/// Returns the state that a document would have if `event` had no effect. The first event of a multi-event write
+/// represents the whole write.
 ///
-/// The event that names a write stands for all events of the write.
+/// If the event deleted the document, all deletions of that incarnation are left out, along with the events that depend
+/// on them.
 pub fn without(history: &[HistoryEntry], event: &EventId) -> Result<DocumentState, RebuildError> {
     let undone = history.iter().find(|entry| entry.event.id() == *event);
     let incarnation = undone.map(|entry| entry.event.header().incarnation);
@@ -135,7 +138,7 @@ pub fn without(history: &[HistoryEntry], event: &EventId) -> Result<DocumentStat
     let parts = names.iter().filter(|(_, name)| *name == event).map(|(part, _)| *part);
     let mut without: BTreeSet<EventId> = parts.chain([*event]).collect();
     if undone.filter(is_deletion).is_some() {
-        // A cause stands before its effects.
+        // One pass suffices, because log order puts dependencies first.
         for entry in history.iter().filter(|entry| Some(entry.event.header().incarnation) == incarnation) {
             if is_deletion(&entry) || entry.event.header().dependencies.iter().any(|id| without.contains(id))
             {
@@ -152,13 +155,13 @@ pub fn without(history: &[HistoryEntry], event: &EventId) -> Result<DocumentStat
     Ok(state.renamed(&names))
 }
 
-/// From when on an event of a history counts, in milliseconds since 1970: as of this time it is shown. `None` if
-/// it is not in it.
+/// Returns an event's effective time in milliseconds since 1970, from which [`as_of`] includes it. `None` if it is not
+/// in `history`.
 pub fn counts_from(history: &[HistoryEntry], event: &EventId) -> Option<u64> {
     times(history).get(event).copied()
 }
 
-/// From when on each event counts.
+/// Computes the effective time of each event, as defined in the module documentation.
 fn times(history: &[HistoryEntry]) -> BTreeMap<EventId, u64> {
     let own = |entry: &HistoryEntry| (entry.event.id(), entry.event.header().time_ms);
     let mut times: BTreeMap<EventId, u64> = history.iter().map(own).collect();
@@ -187,7 +190,7 @@ pub(crate) fn is_far_ahead(cause_ms: u64, effect_ms: u64) -> bool {
     effect_ms >= SET_FROM_MS && cause_ms.saturating_sub(effect_ms) > YEAR_MS
 }
 
-/// Makes sure that no checkpoint took away what the wanted state is made of.
+/// Fails if a checkpoint outside the selection has compacted events that the requested state needs.
 fn check_kept(
     history: &[HistoryEntry],
     times: &BTreeMap<EventId, u64>,
@@ -198,7 +201,7 @@ fn check_kept(
     let mut since_ms: Option<u64> = None;
     for (entry, checkpoint) in later.filter_map(|entry| Some((entry, Checkpoint::in_event(&entry.event)?))) {
         let created = checkpoint.origins.get(&checkpoint.first.id).map_or(0, |origin| origin.time_ms);
-        // The first incarnation began later, so nothing is missing of what was then.
+        // The document was first created after the requested time, so no events are missing.
         if checkpoint.incarnation == 1 && created > time_ms {
             continue;
         }
@@ -211,7 +214,7 @@ fn check_kept(
     }
 }
 
-/// The state that the included events make, in which each value names its write.
+/// Replays the included events, and attributes each value to the first event of its write.
 fn executed(
     history: &[HistoryEntry],
     included: &dyn Fn(&HistoryEntry) -> bool,
@@ -220,7 +223,7 @@ fn executed(
     Ok(past.map(|past| Past { state: past.state.renamed(&names(history)), ..past }))
 }
 
-/// Makes sure that a trim took nothing away that the wanted state is made of.
+/// Fails if the selection omits the newest snapshot, because its trim dropped the earlier events.
 fn check_snapshot(
     history: &[HistoryEntry],
     included: &dyn Fn(&HistoryEntry) -> bool,
@@ -234,7 +237,8 @@ fn check_snapshot(
     }
 }
 
-/// Returns the rules for a history. Those for a trimmed entry give the same state if nothing was trimmed.
+/// Returns the replay mode for a history. Entries always use the mode for trimmed histories, which gives the same state
+/// if nothing was trimmed.
 fn past_of(history: &[HistoryEntry]) -> document::Past {
     let is_entry = history.first().is_some_and(|entry| entry.event.header().document.kind() == Kind::Entry);
     if is_entry { document::Past::Trimmed } else { document::Past::Whole }
@@ -267,7 +271,7 @@ mod tests {
         node.history(&document(Kind::Profile, "store-base")).unwrap()
     }
 
-    /// What was shown of the number of replicas.
+    /// Returns the value of `replicas` in a past state.
     fn replicas(past: Result<Option<Past>, PastError>) -> Option<Value> {
         let view = past.unwrap()?.view(&document(Kind::Profile, "store-base"))?;
         view.resource.pointer("/spec/values/replicas").cloned()
@@ -293,7 +297,7 @@ mod tests {
         let (mut a, mut b, _) = fleet();
         put(&mut a, 2, 1_000);
         carry(&a, &mut b);
-        // Both hubs change it without each other; the one whose clock is behind hears of the other last.
+        // Both hubs write concurrently. The one with the slow clock receives the other's event last.
         put(&mut a, 3, 5_000);
         put(&mut b, 4, 3_000);
         carry(&a, &mut b);
@@ -311,7 +315,7 @@ mod tests {
         }
     }
 
-    /// Which of the concurrent values won while there were two.
+    /// Returns the value that won while there were two concurrent ones.
     fn node_winner(node: &Replica) -> Value {
         let history = history(node);
         let last = history.last().unwrap().event.id();
@@ -323,7 +327,7 @@ mod tests {
         let (mut a, mut b, _) = fleet();
         put(&mut a, 2, 7_000);
         carry(&a, &mut b);
-        // This hub's clock is behind: its event counts from the time of what it has seen.
+        // This hub's clock is behind, so its event takes the time of its dependency.
         let late = put(&mut b, 3, 1_000);
         assert_eq!(counts_from(&history(&b), &late), Some(7_000));
         assert_eq!(replicas(as_of(&history(&b), 6_999)), None);

@@ -1,4 +1,4 @@
-//! Reads of the entries of embedded stores, as registers and page by page.
+//! Point and range reads of the entries of embedded stores.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::store::{Order, StoreError};
 pub struct StoredEntry {
     /// The position in this replica's log at which the state last changed.
     pub version: u64,
-    /// The state.
+    /// The entry's CRDT state.
     pub state: Arc<DocumentState>,
 }
 
@@ -23,7 +23,7 @@ pub struct StoredEntry {
 pub struct EntryRange {
     /// The namespace.
     pub namespace: String,
-    /// What all names begin with.
+    /// The prefix that all names must have.
     pub prefix: String,
     /// The lower bound of the whole name.
     pub start: Bound<String>,
@@ -74,9 +74,9 @@ impl Replica {
         outcome.map(|()| entries)
     }
 
-    /// Returns the entries whose names begin with `prefix` and that carry all of at least one label, by name.
+    /// Returns the sorted names of the entries that start with `prefix` and match `labels`, which must not be empty.
     ///
-    /// Costs a read for each entry that carries the first label.
+    /// Costs one read per entry that has the first label.
     pub fn labelled_entries(
         &self,
         namespace: &str,

@@ -1,8 +1,7 @@
-//! Every state of a document that somebody had, whatever the order in which its events arrived here.
+//! Enumeration of a document's past states, independent of the order in which its events arrived.
 //!
-//! The states are those along the causes of the events: what an author had before an event, which only is a
-//! state of its own where branches meet, and what the event made of it. They are a function of the set of
-//! events, so that what names one of them by its content names the same at every replica.
+//! The states follow the causal graph: the state after each event, and the merged state before each event with several
+//! dependencies. They are a function of the event set, so a content hash identifies the same revision on every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,22 +9,22 @@ use crate::document::{DocumentState, RebuildError, Stamp};
 use crate::ids::EventId;
 use crate::replica::held::history::HistoryEntry;
 
-/// Most states that are kept so that the events which follow them need not be executed from the start.
+/// Maximum number of intermediate states cached so that their successors need no replay from the start.
 const STATES_KEPT_MAX: usize = 64;
-/// Most events that are executed from the start, over all states. What is later than this is not visited; a
-/// document that was written by many at once for years.
+/// Maximum number of events replayed from the start, summed over all states. Beyond it, states that need a full replay
+/// are skipped. Only a document with years of concurrent writes reaches it.
 const EVENTS_REBUILT_MAX: usize = 16_384;
 
-/// Calls `visit` with every state of a document that somebody had, in the order of the stamps of the events that
-/// made them; `history` holds all events of a document without checkpoints.
+/// Calls `visit` with every state of a document that some writer saw, in stamp order of the events that produced them.
 ///
-/// Costs about 10 µs an event, and a rebuild where branches part or meet.
+/// `history` must contain all events of a document that has no checkpoints. Costs about 10 µs per event, plus a full
+/// replay where branches diverge or merge.
 pub fn each_state(
     history: &[HistoryEntry],
     visit: &mut dyn FnMut(&DocumentState),
 ) -> Result<(), RebuildError> {
     let mut events: Vec<&HistoryEntry> = history.iter().collect();
-    // A cause has a smaller stamp than its effect.
+    // Stamp order is a topological order: a dependency has the smaller stamp.
     events.sort_by_key(|entry| Stamp::of(&entry.event));
     let places: BTreeMap<EventId, usize> =
         events.iter().enumerate().map(|(place, entry)| (entry.event.id(), place)).collect();
@@ -35,7 +34,7 @@ pub fn each_state(
             entry.event.header().dependencies.iter().filter_map(|id| places.get(id)).copied().collect()
         })
         .collect();
-    // No author had the states between the events of one write.
+    // The intermediate states of a multi-event write were never visible.
     let continued: BTreeSet<EventId> = history
         .iter()
         .filter(|entry| entry.event.continues_write())
@@ -66,19 +65,19 @@ pub fn each_state(
 }
 
 struct Walk<'h> {
-    /// By stamp.
+    /// The events, sorted by stamp.
     events: Vec<&'h HistoryEntry>,
-    /// The places of what each event depends on.
+    /// For each event, the indexes of its dependencies in `events`.
     causes: Vec<Vec<usize>>,
-    /// How many events follow each directly, and nothing else, and are to come.
+    /// For each event, the number of unvisited events that have it as their only dependency.
     awaited: Vec<usize>,
-    /// States after events that others follow.
+    /// Cached state after each event that has pending successors, by index.
     kept: BTreeMap<usize, DocumentState>,
     rebuilt: usize,
 }
 
 impl Walk<'_> {
-    /// What the author of an event had; `None` if that costs too much.
+    /// Returns the state on which the event at `index` was written, or `None` if the replay budget is exhausted.
     fn before(&mut self, place: usize) -> Result<Option<DocumentState>, RebuildError> {
         let [one] = self.causes[place][..] else {
             let causes = self.causes[place].clone();
@@ -101,7 +100,7 @@ impl Walk<'_> {
         }
     }
 
-    /// The state that some events and everything before them make; `None` if that costs too much.
+    /// Replays the given events and all their ancestors. Returns `None` if the replay budget is exhausted.
     fn rebuild(&mut self, places: &[usize]) -> Result<Option<DocumentState>, RebuildError> {
         let mut open = places.to_vec();
         let mut seen = BTreeSet::new();
@@ -157,7 +156,7 @@ mod tests {
         let (mut a, mut b, _) = fleet();
         set(&mut a, "x", 1);
         carry(&a, &mut b);
-        // Both go on without each other, then one takes both further.
+        // Both hubs write concurrently, then one writes on top of both branches.
         for round in 2..4 {
             set(&mut a, "x", round);
             set(&mut b, "y", round);

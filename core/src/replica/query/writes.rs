@@ -1,8 +1,8 @@
-//! Writes as readers see them: one change each, also where several events carry it.
+//! Presents a write that spans several events as one change.
 //!
-//! A write that is too large for one event becomes several events of one group. The first one names the write, and each
-//! other one has the extension [`EXTENSION_CONTINUATION`](crate::event::EXTENSION_CONTINUATION). Only what people read
-//! joins them. Replicas execute, prune and send events.
+//! A write that is too large for one event becomes several events of one group. The first event's id identifies the
+//! write, and the others have the extension [`EXTENSION_CONTINUATION`](crate::event::EXTENSION_CONTINUATION). They are
+//! joined only for display: replicas apply, prune and send individual events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use crate::replica::held::history::HistoryEntry;
 use crate::store::StoreError;
 
 impl Replica {
-    /// The write to which the event at a position of a scope's log belongs: see [`whole_writes`].
+    /// Returns the whole write that contains the event at a position of a scope's log: see [`whole_writes`].
     ///
-    /// `None` if the event is not there (any more). Costs one read.
+    /// Returns `None` if there is no such event or it was pruned. Costs one read.
     pub fn write_at(&self, scope: &Scope, position: u64) -> Result<Option<HistoryEntry>, StoreError> {
         let record = self.held().record_at(scope, position)?;
         if !record.iter().any(|entry| entry.position == position) {
@@ -27,9 +27,9 @@ impl Replica {
         Ok(whole_writes(record).into_iter().find(|write| write.position >= position))
     }
 
-    /// Everything that is known of a document, as [`attributed`] shows it.
+    /// Returns a document's CRDT state with each value attributed to its write: see [`attributed`].
     ///
-    /// Costs a scan of the scope's log if two values may come from different events of one write.
+    /// Scans the scope's log if two values may come from different events of one write.
     pub fn attributed_state(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, StoreError> {
         let Some(state) = self.state(document)? else { return Ok(None) };
         if !state.may_share_writes() {
@@ -39,10 +39,11 @@ impl Replica {
     }
 }
 
-/// Joins the events of each write into one, so that every entry is one change.
+/// Joins the events of each multi-event write, so that every returned entry is one change. `entries` must be in log
+/// order.
 ///
-/// A joined event has the id and the header of its first event, and the operations of all. Its position is that of the
-/// last one. `entries` are in log order. The result is for people: use the events themselves to compute a state.
+/// A joined event has the id and header of the first event, the operations of all, and the position of the last. The
+/// result is for display only: compute states from the original events.
 pub fn whole_writes(entries: Vec<HistoryEntry>) -> Vec<HistoryEntry> {
     if !entries.iter().any(|entry| entry.event.continues_write()) {
         return entries;
@@ -57,15 +58,16 @@ pub fn whole_writes(entries: Vec<HistoryEntry>) -> Vec<HistoryEntry> {
     writes.into_iter().map(joined).collect()
 }
 
-/// Returns a document's state in which each value names its write, and not one of several events.
+/// Returns `state` with each value attributed to the first event of its write.
 ///
-/// `history` holds the document's events in log order. The result is for people, and takes no further events.
+/// `history` must contain the document's events in log order. The result is for display only: do not apply further
+/// events to it.
 pub fn attributed(state: Arc<DocumentState>, history: &[HistoryEntry]) -> Arc<DocumentState> {
     let names = names(history);
     if names.is_empty() { state } else { Arc::new(Arc::unwrap_or_clone(state).renamed(&names)) }
 }
 
-/// The events that continue a write, each with the event that names it.
+/// Maps each continuation event to the first event of its write.
 pub(super) fn names(history: &[HistoryEntry]) -> BTreeMap<EventId, EventId> {
     let mut names = BTreeMap::new();
     for pair in history.windows(2) {

@@ -1,11 +1,11 @@
-//! The authority decommissions a site.
+//! Decommissioning of a site by the fleet's authority.
 //!
-//! The replica makes a record, and merges it like one that a peer sent. It first drops what it holds of the scope, in
-//! several batches, and a crash may come between any two. So it stores a mark before, which holds the record. The next
-//! start goes on from there.
+//! The replica signs a tombstone record and merges it like one from a peer. Merging first deletes the scope's data, in
+//! several batches. To survive a crash between them, it stores a marker with the record beforehand, from which the next
+//! start resumes.
 //!
-//! People may have changed something that was not known where the site was decommissioned. Then the mark stays, without
-//! the record. So nothing that a node acknowledged goes without being named.
+//! If users made changes that the decommissioning hub had not seen, the marker stays, without the record. No
+//! acknowledged write is therefore dropped unreported.
 //!
 //! Keys: `c <scope>`.
 
@@ -27,30 +27,32 @@ use crate::replica::write::{Write, WriteError};
 use crate::store::StoreError;
 
 impl Replica {
-    /// Whether anything is held of a site but the record that it was decommissioned.
+    /// Returns whether the replica stores any data of a site other than its decommission tombstone.
     pub fn holds_site(&self, scope: &Scope) -> bool {
         self.held().catalog.holds_site(scope)
     }
 
-    /// Which era of a site its scope is in: how often a site of that name was decommissioned.
+    /// Returns the era of a site's scope: the number of times a site of that name was decommissioned.
     pub fn era(&self, scope: &Scope) -> u16 {
         self.held().catalog.era(scope)
     }
 
-    /// Whether a chain of a scope was dropped with the site that it belonged to.
+    /// Returns whether a chain belongs to an earlier era of the scope, and so was dropped when that site was
+    /// decommissioned.
     pub fn is_past(&self, scope: &Scope, chain: &ChainId) -> bool {
         self.held().is_past(scope, chain)
     }
 
-    /// What a peer's vector says of a scope in its present era. It says nothing if it is of an earlier one.
+    /// Restricts a peer's version vector to the scope's current era. A vector of an earlier era becomes empty.
     pub fn without_past(&self, scope: &Scope, vector: Vector) -> Vector {
         self.held().catalog.without_past(scope, vector)
     }
 
-    /// The authority drops everything that belongs to a site, here and wherever the record of it arrives.
+    /// Decommissions a site: deletes all its data, here and on every replica that receives the tombstone, and revokes
+    /// its nodes' keys. Requires the authority's key.
     ///
-    /// This revokes the keys of the site's nodes. The write names the `Site`, who asks, when and why. Its change does
-    /// not matter. The record is staged until [`Replica::commit`]. Returns how many events the replica held.
+    /// `write` supplies the `Site`, the user, the time and the reason; its `change` is ignored. The tombstone is staged
+    /// until [`Replica::commit`]. Returns the number of events that the scope had.
     pub fn decommission(&mut self, write: &Write) -> Result<u64, WriteError> {
         self.check_writable()?;
         let author = self.index_for(Some(self.fleet().into()))?;
@@ -76,7 +78,7 @@ impl Replica {
             Claim::Enrolled(Enrolment::Site { node, .. }) => Some((statement.key, node.clone())),
             Claim::Enrolled(Enrolment::Hub { .. }) | Claim::Revoked(_) => None,
         });
-        // An enrolment may name any key. Those of hubs and of other sites' nodes do not end with this site.
+        // An enrolment may name any key. Keys of hubs and of other sites' nodes must not be revoked with this site.
         let is_others = |key: &Author| {
             let elsewhere = |what: &Enrolment| !matches!(what, Enrolment::Site { namespace, site, .. } if Scope::site(namespace, site) == scope);
             self.documents.held.authority.outlives_sites(key)
@@ -114,11 +116,12 @@ impl Replica {
         match self.merge(&[record.encode()]) {
             Ok(_) => Ok(events),
             Err(MergeError::Store(error)) => Err(error.into()),
-            Err(MergeError::Violation(error)) => unreachable!("a record that was just signed: {error}"),
+            Err(MergeError::Violation(error)) => unreachable!("a freshly signed tombstone must be valid: {error}"),
         }
     }
 
-    /// What went with decommissioned sites though it was not known where they were decommissioned, by scope.
+    /// Returns, by scope, the user changes that were dropped with a site although the decommissioning hub had not seen
+    /// them.
     pub fn unknown_when_decommissioned(&self) -> Result<Vec<(Scope, Unknown)>, StoreError> {
         unknown_changes(self.store())
     }

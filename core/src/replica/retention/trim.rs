@@ -21,9 +21,9 @@ use crate::replica::write::draft::{Draft, continuation, too_large};
 use crate::replica::write::{ChangeRequest, Write, WriteError};
 use crate::store::{Order, StoreError};
 
-/// Bytes of log that one step reads, and bytes of values of which it writes snapshots.
+/// Budget of one trim step, both for log bytes read and for value bytes snapshotted.
 const STEP_BYTES: usize = 1 << 20;
-/// Most entries that one step looks at.
+/// Maximum number of entries that one trim step examines.
 const STEP_ENTRIES: usize = 256;
 
 /// A trim in progress at the authority. Dropping it abandons the trim.
@@ -31,9 +31,9 @@ const STEP_ENTRIES: usize = 256;
 pub struct Trim {
     scope: Scope,
     through_position: u64,
-    /// The number of rewrites of the scope's log. Another one invalidates all that follows.
+    /// How often the scope's log had been rewritten when the trim began. A further rewrite restarts the trim.
     rewrites: Option<u64>,
-    /// The last position of the prefix, as far as it was read.
+    /// Last log position of the prefix read so far.
     cut: u64,
     horizon: Vector,
     phase: Phase,
@@ -66,17 +66,19 @@ impl Replica {
         Ok(Trim { scope, through_position, rewrites: None, cut: 0, horizon, phase: Phase::Horizon })
     }
 
-    /// Does a bounded part of a trim, which the caller commits. Other writes and merges may come between steps.
+    /// Performs one bounded step of a trim, which the caller commits. Other writes and merges may run between steps.
     ///
-    /// Returns true once the statement is staged. Each replica then drops the events in [`Replica::execute_outdated`].
-    /// It also returns true, without a statement, if earlier trims have left nothing to trim, or if an earlier one is
-    /// [pending](Replica::is_trim_pending). Fails if events or records of the scope are damaged.
+    /// Returns true once the trim statement is staged. Each replica then drops the events in
+    /// [`Replica::execute_outdated`]. It also returns true, without a statement, if earlier trims have left nothing to
+    /// trim, or if an earlier one is [pending](Replica::is_trim_pending). Fails if events or records of the scope are
+    /// damaged.
     pub fn trim_step(&mut self, trim: &mut Trim, by: &str, time_ms: u64) -> Result<bool, WriteError> {
         self.check_writable()?;
         if matches!(trim.phase, Phase::Done) {
             return Ok(true);
         }
-        // A snapshot must not preserve what a revocation withdraws, or an earlier trim drops.
+        // Finish pending replays first: a snapshot must not preserve values that a revocation or an earlier trim
+        // removes.
         if self.outdated() > 0 {
             self.execute_outdated()?;
             return Ok(false);
@@ -108,7 +110,7 @@ impl Replica {
         Ok(matches!(trim.phase, Phase::Done))
     }
 
-    /// Returns the greatest position whose event a trim has dropped here, or for which a gap stands. 0 if none.
+    /// Returns the greatest position whose event a trim has dropped here or replaced by a gap, or 0 if there is none.
     ///
     /// A reader of [`Replica::events`] whose cursor is smaller has missed events.
     pub fn trimmed_through(&self, scope: &Scope) -> u64 {
@@ -130,11 +132,11 @@ impl Replica {
         self.held().trims.scopes()
     }
 
-    /// Reads the next part of the prefix.
+    /// Reads the next part of the log prefix, and advances the trim's horizon over it.
     fn extend_horizon(&self, trim: &mut Trim) -> Result<(), StoreError> {
         let held = self.held();
         let read = held.log.read(&trim.scope, trim.cut, STEP_BYTES)?;
-        // What lies beyond a fork differs between replicas.
+        // Stop before a fork, because replicas store different events beyond it.
         let limit =
             |chain: &ChainId| held.authority.fork(&trim.scope, chain).map_or(u64::MAX, |place| place - 1);
         let mut last: BTreeMap<ChainId, &Entry> = BTreeMap::new();
@@ -159,7 +161,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Writes the snapshots of the next entries. Returns the last entry that it looked at, or `None` at the end.
+    /// Snapshots the next batch of entries. Returns the last entry examined, or `None` at the end of the scope.
     fn write_snapshots(
         &mut self,
         trim: &Trim,
@@ -238,7 +240,7 @@ impl Replica {
     }
 }
 
-/// Returns whether an entry loses events up to a position, and has a state that must outlast them.
+/// Returns whether an entry has events at or before the position `cut`, and a state that must survive their removal.
 ///
 /// A deleted entry with later events keeps its tombstone until a trim drops those too.
 fn needs_snapshot(record: &EntryRecord, cut: u64) -> bool {

@@ -1,5 +1,5 @@
-//! The law of authority: whatever the order in which enrolments, revocations and writes arrive, and whatever
-//! was dropped meanwhile, the same events give the same effects, documents and digests.
+//! Order independence of authorisation: the same events give the same effects, documents and digests, in any arrival
+//! order of enrolments, revocations and writes, and whatever was pruned meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,12 +28,12 @@ enum Act {
     Checkpoint {
         edge: usize,
     },
-    /// A hub enrols a node, whether the hub still may or not: who holds the key does not ask.
+    /// A hub enrols a node, even if the hub is revoked: an attacker with its key would skip the check.
     Enrol {
         hub: usize,
         edge: usize,
     },
-    /// What the authority holds of the key stands, up to a number of events back; or nothing does.
+    /// Revokes a key. Its events stored at the authority stay valid except the last `back`; with `None`, none do.
     Revoke {
         who: usize,
         back: Option<u64>,
@@ -88,7 +88,7 @@ fn revoke(authority: &mut Replica<MemoryStore>, key: u16, back: Option<u64>, nam
             stands.let_stand(&scope, chain.boot, head.seq.saturating_sub(back));
         }
     }
-    // In as many parts as there are scopes, each of which arrives by itself.
+    // Split the revocation into one part per scope, so that the parts arrive separately.
     for (list, part) in stands.lists_within(1).iter().zip(1..) {
         let mut spec = json!(list);
         spec["key"] = json!(key.to_string());
@@ -132,8 +132,8 @@ fn may_write(node: &mut Replica<MemoryStore>, kind: Kind, name: &str, mut resour
     node.commit().unwrap();
 }
 
-/// Hands records over in the order of `ranks` until nothing more is taken; now and then everything is settled,
-/// which drops what checkpoints cover, and the replica opened anew.
+/// Returns a replica that was offered `records` in the order of `ranks` until it accepted no more. It is periodically
+/// flushed, which prunes compacted events, and reopened.
 fn delivered(records: &[Arc<[u8]>], ranks: &[u32], boot: u64) -> Replica<MemoryStore> {
     let mut order: Vec<usize> = (0..records.len()).collect();
     order.sort_by_key(|index| (ranks[index % ranks.len()].wrapping_mul(*index as u32 * 2 + 1), *index));

@@ -1,7 +1,7 @@
-//! Attacks on the set of events, one row each: what somebody does who holds a key, or none, and what becomes of it.
+//! Table of attacks on the event set, with or without a valid key, and the expected outcome of each.
 //!
-//! Every row is played against a hub that holds the enrolments, a profile and a machine. Whatever it was, the hub then
-//! shows what it showed before, takes honest writes, reopens, and agrees with another hub.
+//! Each attack targets a hub that stores the enrolments, a profile and a machine. Afterwards the hub must show
+//! unchanged documents, accept honest writes, reopen, and converge with another hub.
 
 use crate::event::record::Record;
 use std::collections::BTreeMap;
@@ -15,27 +15,27 @@ use crate::event::version_vector::Head;
 use crate::event::{ChainId, EXTENSION_CHECKPOINT, Event, Header, LAMPORT_MAX};
 use crate::ids::{Boot, EventId, FleetId};
 
-/// A node of another site, an enrolled key nobody honest uses here, and a key that nobody enrolled.
+/// Key of a node at another site. `UNENROLLED` is a key without an enrolment.
 const OTHER_SITE: u16 = 4;
 const STRANGER: u16 = 9;
 
-/// What the hub is to make of it.
+/// How the hub handles an attacker's record.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 enum Expected {
-    /// Its sender broke the protocol: the session ends.
+    /// The sender violated the protocol, which ends the session.
     Violation,
-    /// It is no member, and its author is named.
+    /// The event is rejected, and its author is reported.
     Refused,
-    /// It is no member yet; the sender has to show more.
+    /// The event is not accepted yet: the hub requests its dependencies.
     Wanted,
-    /// It is a member without effect.
+    /// The event is stored but has no effect.
     Void,
-    /// Nothing is taken and nobody is at fault.
+    /// The record is dropped without blaming the sender.
     Ignored,
 }
 use Expected::*;
 
-/// What an attacker has to work with.
+/// The hub under attack, with helpers to forge events for it.
 struct Stage {
     hub: Replica<MemoryStore>,
     header: Header,
@@ -75,7 +75,7 @@ impl Stage {
         Self { hub, header }
     }
 
-    /// The header of the next event of a document as its author would write it, by a key.
+    /// Returns the header that an honest writer with `key` would give the document's next event.
     fn next(&self, kind: Kind, namespace: &str, name: &str, key: u16) -> Header {
         let document = Document::new(kind, namespace, name).unwrap();
         let state = self.hub.state(&document).unwrap().unwrap_or_default();
@@ -121,9 +121,9 @@ fn signed_with(key: u16, header: Header, operations: Vec<crate::event::Operation
 
 type Attack = fn(&Stage) -> Vec<u8>;
 
-/// The table.
+/// Each attack's description, expected outcome and record builder.
 const ATTACKS: &[(&str, Expected, Attack)] = &[
-    // What is signed by a key that may not write it.
+    // Events signed by a key that may not write the document.
     ("a node writes a profile", Refused, |s| signed(EDGE, s.profile(EDGE))),
     ("a node writes its own labels", Refused, |s| signed(EDGE, s.next(Kind::Site, "acme", "store-17", EDGE))),
     ("a node writes another site's machine", Refused, |s| signed(OTHER_SITE, s.machine(OTHER_SITE))),
@@ -177,7 +177,7 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         header.extensions.insert(EXTENSION_CHECKPOINT, payload);
         signed_with(OTHER_SITE, header, vec![])
     }),
-    // Who signed.
+    // Unknown or wrong signers.
     ("an author without an enrolment writes", Wanted, |s| signed(STRANGER, s.profile(STRANGER))),
     ("a group says that a hub signed it", Violation, |s| {
         let event = Event::new(s.profile(EDGE), worse());
@@ -229,7 +229,7 @@ const ATTACKS: &[(&str, Expected, Attack)] = &[
         bytes
     }),
     ("a record that is held already", Ignored, |s| s.records("profiles/acme")[0].to_vec()),
-    // Places, causes and times.
+    // Sequence numbers, dependencies and times.
     ("a place far ahead", Wanted, |s| {
         let mut header = s.profile(HUB_B);
         (header.author_seq, header.previous) = (1 << 40, Some(EventId([7; 32])));
@@ -396,7 +396,7 @@ fn fork_bytes(chain: &ChainId, place: u64, one: &[u8], other: &[u8]) -> Vec<u8> 
     writer.bytes
 }
 
-/// What becomes of a record.
+/// Merges a record and classifies the hub's response.
 fn outcome(hub: &mut Replica<MemoryStore>, record: &[u8]) -> Expected {
     match hub.merge(&[record]) {
         Err(MergeError::Violation(_)) => Violation,
@@ -506,7 +506,7 @@ fn keys_that_enrol_each_other_come_to_nothing() {
     assert!(!stage.hub.authority().is_enrolled(&author(10)), "and nodes enrol no key");
 }
 
-/// A node of a site tells of a gap in what a hub wrote about the site, and covers that with a checkpoint of its own.
+/// A site's node sends a gap for a hub's events about the site, and its own checkpoint that claims to compact them.
 #[test]
 fn a_node_covers_nothing_that_operators_wrote_about_its_site() {
     let mut stage = Stage::set();
@@ -533,7 +533,7 @@ fn a_node_covers_nothing_that_operators_wrote_about_its_site() {
     same(&stage.hub, &other);
 }
 
-/// More than fits into a record of any store, within what a node may leave behind at once.
+/// The document exceeds the record size of every store, but stays within the node's burst quota.
 #[test]
 fn a_node_that_writes_one_huge_document_stops_no_hub() {
     let mut stage = Stage::set();

@@ -1,4 +1,4 @@
-//! Bounded history: what a site says of itself all day takes no more room after a month than after a day.
+//! Bounded history: checkpoints keep the storage for a site's frequent status writes constant over time.
 
 use crate::event::record::Record;
 use std::ops::ControlFlow;
@@ -20,7 +20,7 @@ fn says(node: &mut Replica, name: &str, model: &str) {
     node.commit().unwrap();
 }
 
-/// Says something, and writes the checkpoint if one is due; whether it was.
+/// Writes a machine's model, then a checkpoint if one is due. Returns whether it wrote a checkpoint.
 fn goes_on(node: &mut Replica, name: &str, model: &str, policy: CheckpointPolicy) -> bool {
     says(node, name, model);
     let document = document(Kind::Machine, name);
@@ -36,7 +36,7 @@ fn model(node: &Replica, name: &str) -> Value {
     node.get(&document(Kind::Machine, name)).unwrap().unwrap().resource["spec"]["model"].clone()
 }
 
-/// Events of a scope that the log still has.
+/// Counts the events of a scope that remain in the log.
 fn held(node: &Replica, scope: &Scope) -> usize {
     let entries = node.log(scope, 0, usize::MAX).unwrap().entries;
     let groups = entries.iter().filter_map(|entry| {
@@ -81,7 +81,7 @@ fn a_busy_site_keeps_as_much_history_as_its_policy_says_at_all_nodes() {
                 }
             }
             if round % 70 == 0 {
-                // The counts are part of what is stored: whoever starts again goes on counting.
+                // The checkpoint counters are persistent, so a restart does not reset them.
                 edge.flush_store().unwrap();
                 edge = open(edge.store().fork(), EDGE, u64::from(EDGE));
             }
@@ -89,8 +89,8 @@ fn a_busy_site_keeps_as_much_history_as_its_policy_says_at_all_nodes() {
         most_events.push(events);
         most_bytes.push(bytes);
     }
-    // Four machines of at most 16 events each, and no more than another third that is covered and not yet dropped;
-    // ten may have come since.
+    // Four machines with at most 16 events each, up to a third more that are compacted but not yet pruned, and ten
+    // recent events.
     assert!(most_events.iter().all(|events| *events <= 64 * 4 / 3 + 10), "{most_events:?}");
     assert!(most_bytes[3] <= most_bytes[1] + most_bytes[1] / 20, "{most_bytes:?}");
     carry(&edge, &mut a);
@@ -130,7 +130,7 @@ fn checkpoints_count_bytes_and_do_not_repeat_large_documents_for_small_changes()
 #[test]
 fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
     let (mut a, mut b, mut edge) = fleet();
-    // A second node of the site, and a hub that was dark: both have all the events and no checkpoint.
+    // A second node of the site and an offline hub both have all events but no checkpoint.
     let mut twin = open(MemoryStore::new(), EDGE, 77);
     let mut dark = open(MemoryStore::new(), HUB_B, 78);
     for round in 0..50 {
@@ -145,7 +145,7 @@ fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
     edge.commit().unwrap();
     edge.compact().unwrap();
     let whole = held(&edge, &scope);
-    // One straight from the site, one over a hub that never had the events, one from a replica that still has them.
+    // Sync directly from the site, through a hub that never had the events, and from a replica that still has them.
     carry(&edge, &mut b);
     carry(&b, &mut twin);
     carry(&a, &mut dark);
@@ -168,7 +168,7 @@ fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
     for node in [&a, &b, &twin, &dark] {
         same(&edge, node);
     }
-    // Whoever begins in the middle, with the events first, ends with the same.
+    // A replica that receives the events before the checkpoint reaches the same state.
     let mut newcomer = open(MemoryStore::new(), 9, 99);
     carry(&enrolled(&[("hub-a", HUB_A), ("hub-b", HUB_B)], &[("acme", "store-17", EDGE)]), &mut newcomer);
     for entry in &late[..late.len() / 2] {
@@ -181,7 +181,7 @@ fn covered_events_are_dropped_wherever_they_come_from_and_never_taken_again() {
     same(&edge, &newcomer);
 }
 
-/// A node of a site is copied while it runs, and both copies go on as the same run and write checkpoints.
+/// A running edge is cloned, and both copies write checkpoints in the same writer epoch.
 #[test]
 fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_back() {
     let (mut a, mut b, mut edge) = fleet();
@@ -192,7 +192,7 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
     carry(&edge, &mut b);
     let [mut one, mut other] = std::array::from_fn(|_| open(edge.store().fork(), EDGE, u64::from(EDGE)));
     for (copy, hub, word) in [(&mut one, &mut a, "one"), (&mut other, &mut b, "other")] {
-        // Of other times, so that they are two events.
+        // Use different timestamps, so that the checkpoints are distinct events.
         copy.checkpoint(&machine(), 1_800_000_000_000 + word.len() as u64).unwrap().unwrap();
         says(copy, "store-17.m1", &format!("{word} after"));
         copy.compact().unwrap();
@@ -201,7 +201,7 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
         assert_eq!(model(hub, "store-17.m1"), format!("{word} after"));
         assert_eq!(hub.history(&machine()).unwrap().len(), 2, "covered events are gone there");
     }
-    // A third hub was dark and has what stood before.
+    // A third hub was offline and still has the earlier events.
     let mut dark = open(MemoryStore::new(), 7, 7);
     carry(&edge, &mut dark);
     for _ in 0..4 {
@@ -215,8 +215,7 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
     for node in [&mut a, &mut b, &mut dark] {
         assert_eq!(node.authority().fork(&scope, &chain), Some(21));
     }
-    // What both hubs had dropped for the sake of checkpoints that count no more is missing there, and the hub that was
-    // dark gives it back.
+    // Both hubs now lack the events that they pruned for the invalidated checkpoints. The offline hub restores them.
     for node in [&mut a, &mut b] {
         let missing = node.scrub_scope(&scope).unwrap().unwrap().missing;
         assert!(missing > 0);
@@ -229,7 +228,7 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
         let rows = node.history(&machine()).unwrap();
         assert_eq!(rows.iter().filter(|row| row.effect == Effect::Effective).count(), 20);
     }
-    // The node starts again, as another run, says how it is, and its next checkpoint bounds all of that.
+    // The node restarts in a new writer epoch and writes its state. Its next checkpoint compacts all earlier history.
     let mut again = open(one.store().fork(), EDGE, 99);
     for _ in 0..3 {
         carry(&dark, &mut again);
@@ -254,7 +253,7 @@ fn checkpoints_beyond_a_fork_cover_nothing_and_what_was_dropped_for_them_comes_b
     }
 }
 
-/// Each start of a site is a chain, and what a checkpoint covers of those that ended is told of by gaps.
+/// Each start of an edge begins a chain. The compacted parts of finished chains are sent as gaps.
 #[test]
 fn a_newcomer_takes_a_site_that_was_started_hundreds_of_times() {
     const STARTS: u64 = 300;
@@ -277,8 +276,7 @@ fn a_newcomer_takes_a_site_that_was_started_hundreds_of_times() {
     }
 }
 
-/// A gap that comes with the checkpoint that covers it, before anybody knows who wrote what is ahead of it.
-/// What a checkpoint covers is told before it, however much of the chains is covered by later ones.
+/// The gaps and events that a checkpoint compacts are sent before it, however much later checkpoints have compacted.
 #[test]
 fn an_empty_peer_takes_a_log_with_several_checkpoints_in_one_pass() {
     let (_, _, mut edge) = fleet();
@@ -296,7 +294,7 @@ fn an_empty_peer_takes_a_log_with_several_checkpoints_in_one_pass() {
     serves_a_newcomer(&edge);
 }
 
-/// Somebody who holds nothing takes the log of a node, entry by entry, and never wants anything first.
+/// Asserts that an empty replica can merge `node`'s log entry by entry without ever requesting a missing dependency.
 fn serves_a_newcomer(node: &Replica<MemoryStore>) {
     let mut newcomer = open(MemoryStore::new(), HUB_B, 78);
     for scope in [Scope::fleet(), machine().scope()] {
@@ -308,7 +306,7 @@ fn serves_a_newcomer(node: &Replica<MemoryStore>) {
     same(node, &newcomer);
 }
 
-/// Where events never cease, some that are covered are not settled yet when others are dropped.
+/// Under continuous writes, some compacted events are still in the shared log when others are pruned.
 #[test]
 fn unsettled_events_keep_their_dependencies() {
     let (_, _, mut edge) = fleet();
@@ -384,7 +382,7 @@ fn a_gap_is_taken_once_its_author_is_enrolled() {
     same(&edge, &newcomer);
 }
 
-/// Somebody takes the events of a group of which the end is covered, and is started again before what follows.
+/// A replica merges a group whose last events are compacted, and restarts before it receives the next record.
 #[test]
 fn a_group_whose_end_is_covered_goes_on_after_a_start() {
     let (_, _, mut edge) = fleet();
@@ -433,7 +431,7 @@ fn copies_of_a_group_that_leave_out_different_events_are_both_sent() {
     let Record::Group(group) = Record::decode(crate::testing::fleet(), &last.bytes).unwrap() else {
         panic!("events make a group")
     };
-    // Who sent the first copy holds a checkpoint that covers the rest.
+    // The sender of the first copy has a checkpoint that compacts the rest of the group.
     let thinned = group.retain(|event| event.header().author_seq < group.first_seq() + 3);
     for copy in [thinned.encode().into(), last.bytes] {
         hub.merge(&[copy]).unwrap();

@@ -9,7 +9,7 @@ const HUB_D: u16 = 5;
 
 type Node = Replica<MemoryStore>;
 
-/// Hub A, which also holds the authority's key, as one run of it.
+/// Opens hub A with the authority's key added, always in the same writer epoch.
 fn machine(store: MemoryStore) -> Node {
     let mut hub = open(store, HUB_A, 50);
     hub.add_author(key(AUTHORITY), boot(51));

@@ -1,7 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! What happens when two people edit one document on two hubs that do not hear each other: a stated
-//! outcome for every pair of kinds of edits, on every order of delivery. `docs/MERGING.md` tells it to
-//! operators.
+//! Concurrent edits of one document on two partitioned hubs: the specified outcome for each pair of edit types, in
+//! every delivery order. `docs/MERGING.md` describes these outcomes for operators.
 
 mod cases;
 
@@ -42,7 +41,7 @@ fn a_conflict_stays_listed_until_a_person_who_saw_it_writes_or_acknowledges() {
         let name = document(case.kind, NAME);
         let before = shown(&hub, case.kind);
         let paths: Vec<String> = conflicts(&hub, case.kind).into_iter().map(|found| found.path).collect();
-        // One path at a time, on the one hub and the other in turn.
+        // Acknowledge one path at a time, alternating between the hubs.
         for (done, path) in paths.iter().enumerate() {
             acknowledge(&mut hub, &name, vec![path.clone()]);
             assert_eq!(conflicts(&hub, case.kind).len(), paths.len() - done - 1, "{}: {path}", case.name);
@@ -55,7 +54,7 @@ fn a_conflict_stays_listed_until_a_person_who_saw_it_writes_or_acknowledges() {
         let nothing = vec![];
         acknowledge(&mut hub, &name, nothing);
         assert_eq!(hub.position(), position, "{}: there is nothing left to confirm", case.name);
-        // A write of the whole resource, by somebody who was shown it, confirms it as well.
+        // Replacing the whole resource on a hub that has both edits also resolves the conflict.
         let [mut hub, ..] = Partition::play(case, Side::Right).joined();
         if let Some(view) = hub.get(&name).unwrap() {
             let whole = ChangeRequest::Replace(view.resource.as_ref().clone());
@@ -85,39 +84,39 @@ fn a_write_elsewhere_in_the_document_confirms_nothing() {
 
 const NAME: &str = "store-base";
 
-/// Two edits that were made without knowledge of each other, and what becomes of them.
+/// Two concurrent edits and their expected outcome.
 struct Case {
     name: &'static str,
     kind: Kind,
-    /// What both saw, as it was made; `None` if there was no document.
+    /// The resource before both edits, or `None` if it did not exist.
     base: Option<Value>,
     left: Vec<Edit>,
     right: Vec<Edit>,
-    /// If the right one's stamp is the greater.
+    /// The expected outcome if the right edit has the greater stamp.
     outcome: Outcome,
-    /// If the left one's is, where that makes a difference.
+    /// The expected outcome if the left edit has the greater stamp, where it differs.
     if_left_is_later: Option<Outcome>,
 }
 
-/// What one person does.
+/// One user's edit of the document.
 #[derive(Debug, Clone)]
 enum Edit {
     /// A merge patch of the resource.
     Patch(Value),
-    /// The document as a whole.
+    /// Deletion of the document.
     Delete,
-    /// A new document of that name.
+    /// Creation of a document with the same name.
     Create(Value),
 }
 
-/// What everybody is shown in the end.
+/// The converged result of two concurrent edits.
 #[derive(Debug, Clone, PartialEq)]
 struct Outcome {
-    /// What of the resource people wrote; null if it is deleted.
+    /// The user-written part of the resource, or null if it is deleted.
     shown: Value,
     /// The rows of `conflicts`, as [`row`] prints them.
     conflicts: Vec<&'static str>,
-    /// Writes that are neither shown nor in `conflicts`, and stand in `history` alone.
+    /// Writes that appear only in `history`, neither in the resource nor in `conflicts`.
     history_alone: Vec<&'static str>,
 }
 
@@ -127,7 +126,7 @@ enum Side {
     Right,
 }
 
-/// Two hubs that have edited apart, and a third replica that has the base alone.
+/// Two hubs that have edited concurrently, and a third replica that has only the base.
 struct Partition<'c> {
     case: &'c Case,
     later: Side,
@@ -148,7 +147,7 @@ impl<'c> Partition<'c> {
         for (side, hub, by, edits) in
             [(Side::Left, &mut left, "ada", &case.left), (Side::Right, &mut right, "ben", &case.right)]
         {
-            // A change of something else, taken back, makes the Lamport times of what follows greater.
+            // Write and revert an unrelated field to advance this hub's Lamport clock.
             for annotations in [json!({"ahead": by}), Value::Null] {
                 if side == later && case.base.is_some() {
                     let ahead = Edit::Patch(json!({"metadata": {"annotations": annotations}}));
@@ -160,7 +159,7 @@ impl<'c> Partition<'c> {
         Self { case, later, left, right, third }
     }
 
-    /// The hubs after they have exchanged everything, and the third replica.
+    /// Heals the partition, and returns both hubs and the third replica.
     fn joined(mut self) -> [Replica<MemoryStore>; 3] {
         carry(&self.left, &mut self.right);
         carry(&self.right, &mut self.left);
@@ -168,8 +167,7 @@ impl<'c> Partition<'c> {
         [self.left, self.right, self.third]
     }
 
-    /// Every order in which the two hubs' changes can reach a third replica, one at a time, and the
-    /// hubs themselves.
+    /// Asserts the outcome on both hubs, and on a third replica for every order in which their changes can arrive.
     fn check(self, expected: &Outcome) {
         let case = self.case;
         let later = self.later;
@@ -203,7 +201,7 @@ impl<'c> Partition<'c> {
     }
 }
 
-/// Every way to merge two sequences that keeps the order of each.
+/// Returns all interleavings of two sequences that preserve the order within each.
 fn interleavings<'r>(left: &'r [Arc<[u8]>], right: &'r [Arc<[u8]>]) -> Vec<Vec<&'r Arc<[u8]>>> {
     let with = |first: &'r Arc<[u8]>, rest: Vec<Vec<&'r Arc<[u8]>>>| {
         rest.into_iter().map(move |order| [vec![first], order].concat())
@@ -216,7 +214,7 @@ fn interleavings<'r>(left: &'r [Arc<[u8]>], right: &'r [Arc<[u8]>]) -> Vec<Vec<&
     }
 }
 
-/// One edit, durable, as an event of its own.
+/// Writes and commits one edit as its own event.
 fn edit(hub: &mut Replica<MemoryStore>, kind: Kind, by: &str, made: &Edit) {
     let change = match made {
         Edit::Patch(patch) => ChangeRequest::MergePatch(patch.clone()),
@@ -236,7 +234,7 @@ fn conflicts(hub: &Replica<MemoryStore>, kind: Kind) -> Vec<Conflict> {
     hub.state(&document(kind, NAME)).unwrap().map(|state| state.conflicts()).unwrap_or_default()
 }
 
-/// What people wrote of the resource, the fields that every profile needs left out.
+/// Returns the user-written part of the resource, without the fields that every profile requires.
 fn shown(hub: &Replica<MemoryStore>, kind: Kind) -> Value {
     let Some(view) = hub.get(&document(kind, NAME)).unwrap() else { return Value::Null };
     let mut shown = view.resource["spec"].clone();
@@ -261,7 +259,7 @@ fn outcome(hub: &Replica<MemoryStore>, case: &Case) -> Outcome {
     }
 }
 
-/// `path kind: winner by whom, over loser by whom, …`; each with its author and time, or this fails.
+/// Formats a conflict as `path kind: winner by user, over loser by user, …`. Panics if a value has no author or time.
 fn row(state: &DocumentState, conflict: &Conflict) -> String {
     let by = |id: &crate::ids::EventId| {
         let origin = state.origin(id).expect("each value of a conflict has an author");
@@ -280,7 +278,8 @@ fn row(state: &DocumentState, conflict: &Conflict) -> String {
     format!("{}{kind}: {won} over {}", conflict.path, lost.collect::<Vec<_>>().join(", "))
 }
 
-/// Writes of the two people that are neither shown nor in a row. All of them have to be in the history.
+/// Returns the two users' writes that appear neither in the resource nor in a conflict. They must all be in the
+/// history.
 fn unlisted(
     hub: &Replica<MemoryStore>,
     case: &Case,
@@ -291,7 +290,7 @@ fn unlisted(
     let mut last: BTreeMap<(&str, &str), (&HistoryEntry, &Operation)> = BTreeMap::new();
     for entry in history.iter().filter(|entry| entry.event.header().by != "tester") {
         assert!(entry.effect.is_effective());
-        // What the same person wrote again was seen by whoever wrote it.
+        // A value that its own writer overwrote was not lost to concurrency.
         for operation in entry.event.operations() {
             last.insert((&entry.event.header().by, operation.path()), (entry, operation));
         }

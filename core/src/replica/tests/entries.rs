@@ -100,7 +100,7 @@ fn finish(node: &mut Replica) {
     }
 }
 
-/// Revokes a store's key. What the first store holds of it stays valid.
+/// Revokes a store's key. Its events that `first` has received stay valid.
 fn revoke(first: &mut Replica, number: u16) {
     let stands = first.written_by(&author(number));
     let mut spec = stands.lists().first().map_or(json!({}), |list| json!(list));

@@ -1,4 +1,4 @@
-//! Forks: copies of a node that run on as the same run of it, and forgers who sign twice for one place.
+//! Forks: two events signed for one sequence number, by clones of a node that share a writer epoch or by a forger.
 
 use crate::event::record::Record;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::event::record::fork::Fork;
 use crate::event::version_vector::Head;
 use crate::ids::EventId;
 
-/// Copies of hub B as it is now, which go on as the same run.
+/// Returns clones of hub B that continue in its writer epoch.
 fn copies<const N: usize>(node: &Replica<MemoryStore>) -> [Replica<MemoryStore>; N] {
     std::array::from_fn(|_| open(node.store().fork(), HUB_B, u64::from(HUB_B)))
 }
@@ -33,7 +33,7 @@ fn get(node: &Replica<MemoryStore>, field: &str) -> Value {
     value(node, "store-base", &format!("/spec/values/{field}"))
 }
 
-/// Two hubs and the profile that both know, in which hub B has written once.
+/// Returns two hubs that share a profile to which hub B has written once.
 fn begun() -> (Replica<MemoryStore>, Replica<MemoryStore>) {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
@@ -51,7 +51,7 @@ fn exchange(a: &mut Replica<MemoryStore>, b: &mut Replica<MemoryStore>) {
     }
 }
 
-/// The bytes of the last group of hub B that a replica holds.
+/// Returns the encoding of hub B's last group in a replica's log.
 fn last_of_b(node: &Replica<MemoryStore>) -> Arc<[u8]> {
     let entries = node.log(&profiles(), 0, usize::MAX).unwrap().entries;
     entries.iter().rfind(|entry| entry.chain == chain()).unwrap().bytes.clone()
@@ -125,7 +125,7 @@ fn honest_events_on_a_branch_count_also_where_the_fork_was_known_first() {
     set(&mut one, "one", 1);
     set(&mut one, "one", 2);
     carry(&one, &mut a);
-    // A has seen the branch, removes what stood before it, and writes.
+    // Hub A has received the branch. It removes a value from before the fork and writes another.
     patch(&mut a, "store-base", json!({"spec": {"values": {"before": null, "honest": 1}}}));
     set(&mut other, "other", 1);
     let mut c = open(MemoryStore::new(), 7, 7);
@@ -273,7 +273,7 @@ fn an_enrolment_beyond_a_fork_is_void() {
     assert!(reopened.get(&machine).unwrap().is_none());
     same(&a, &reopened);
 
-    // Whoever knew the fork first holds what that node wrote as well, and so what once enrolled it.
+    // A replica that learnt of the fork first also stores that node's events, and therefore its invalidated enrolment.
     let mut late = open(MemoryStore::new(), 4, 4);
     carry(&b, &mut late);
     carry(&other, &mut late);
@@ -311,7 +311,8 @@ fn act() -> impl Strategy<Value = Act> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(64)))]
 
-    /// Three copies of one run write, two honest hubs write on what they have seen, and all exchange in any order.
+    /// Three clones write in one writer epoch, two honest hubs write on top of what they received, and all sync in any
+    /// order.
     #[test]
     fn replicas_that_meet_are_the_same_whatever_branches_each_has_met(
         acts in prop::collection::vec(act(), 1..40),

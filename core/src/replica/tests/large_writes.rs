@@ -1,4 +1,5 @@
-//! Writes that are too large for one event: every replica holds all of their events or none, and readers see one change.
+//! Writes that are too large for one event: every replica stores all of their events or none, and readers see one
+//! change.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,7 @@ use crate::document::{DOCUMENT_BYTES_MAX, Effect};
 use crate::event::{EVENT_BYTES_MAX, OPERATIONS_MAX};
 use crate::ids::EventId;
 
-/// A profile whose values take about `kib` KiB, each of them `text` over and over.
+/// Returns a profile with about `kib` KiB of values, each filled with repetitions of `text`.
 fn large(kib: usize, text: &str) -> Value {
     let values: serde_json::Map<String, Value> = (0..kib / 10)
         .map(|number| (format!("part-{number:02}"), json!(text.repeat(10_200 / text.len()))))
@@ -107,7 +108,7 @@ fn what_is_too_large_is_refused_by_its_limit_and_stages_nothing() {
     let error = refused(ChangeRequest::Put(of_values(json!({"one": "x".repeat(33 << 10)}))));
     assert!(error.contains("32768"), "{error}");
 
-    // A checkpoint has to hold all that a site says of itself.
+    // A site-written document must fit into one checkpoint.
     let labels: serde_json::Map<String, Value> =
         (0..3_000).map(|number| (format!("label-{number}"), json!("x".repeat(20)))).collect();
     let resource = json!({"spec": {"labels": labels}});
@@ -123,7 +124,7 @@ fn a_crash_while_large_writes_are_stored_leaves_each_whole_or_absent() {
     let store = RecordingStore::with_faults(MemoryStore::new(), OperationLog::default(), faults);
     let mut torn = open(store, HUB_A, 100);
     carry_committed(&hub, &mut torn);
-    // The store takes so much in several batches.
+    // The store needs several batches for this much data.
     for number in 0..24 {
         put(&mut torn, Kind::Profile, "acme", &format!("small-{number}"), profile());
         put(&mut torn, Kind::Profile, "acme", &format!("large-{number}"), large(240, "whole"));
@@ -177,7 +178,7 @@ fn watches_pages_and_the_past_show_one_change() {
     let (mut a, mut b, _) = fleet();
     let name = document(Kind::Profile, "large");
     let before = [a.position(), b.position()];
-    // Small writes of the same commit stand before and after it.
+    // Small writes in the same commit precede and follow the large one.
     put(&mut a, Kind::Profile, "acme", "before", profile());
     let first = put(&mut a, Kind::Profile, "acme", "large", large(200, "first")).event.unwrap();
     put(&mut a, Kind::Profile, "acme", "after", profile());
@@ -227,7 +228,7 @@ fn writes_that_are_made_together_are_one_record() {
     let write = |name: &str, resource: Value| {
         Write::new(document(Kind::Profile, name), ChangeRequest::Create(resource), "ann", 1)
     };
-    // What was staged before has a group of its own.
+    // Previously staged writes get their own group.
     put(&mut a, Kind::Profile, "acme", "before", profile());
     let refused = a.write_together(vec![write("one", large(200, "one")), write("before", profile())]);
     assert!(matches!(refused, Err(WriteError::AlreadyExists(_))));

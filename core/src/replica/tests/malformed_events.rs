@@ -1,4 +1,4 @@
-//! Events that no honest client makes, or that come in an order which no honest peer sends.
+//! Events that no honest client creates, or that arrive in an order in which no honest peer sends them.
 
 use crate::event::record::Record;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ fn events_that_build_on_a_refused_group_are_not_taken() {
     }
     patch(&mut b, "x", json!({"spec": {"priority": 7}}));
     carry(&b, &mut a);
-    // One group: its first event could be taken, its second builds on what B wrote.
+    // One group: its first event is acceptable, but its second depends on an event of B.
     for name in ["p", "x"] {
         let change = ChangeRequest::MergePatch(json!({"spec": {"priority": 5}}));
         a.write(Write::new(document(Kind::Profile, name), change, "ann", 1)).unwrap();
@@ -44,8 +44,8 @@ fn events_that_build_on_a_refused_group_are_not_taken() {
     same(&c, &d);
 }
 
-/// Foreign writes that all build on the same event are that many heads, and one event names no more than
-/// 256: whoever writes next must not make one that nobody can read.
+/// Unauthorised writes on the same parent each become a head, and an event may list at most 256 dependencies. The next
+/// honest write must still be decodable.
 #[test]
 fn more_foreign_heads_than_an_event_can_name_do_not_stop_a_document() {
     let (mut a, mut b, mut edge) = fleet();
@@ -163,7 +163,7 @@ fn an_event_is_not_earlier_than_anything_that_it_has_seen() {
         node.write(Write::new(base.clone(), change, "ann", time_ms)).unwrap();
         node.commit().unwrap();
     };
-    // A clock that is ahead wrote once; one that is behind wrote twice, and so has the greater stamp.
+    // A hub with a fast clock wrote once. One with a slow clock wrote twice, and so has the greater stamp.
     set(&mut a, "x", START_MS + 9_000);
     set(&mut b, "y", START_MS + 1_000);
     set(&mut b, "y", START_MS + 1_001);

@@ -1,4 +1,5 @@
-//! Merge patches beside RFC 7396, told in a few lines of its own, on a profile that two hubs change apart and together.
+//! Compares merge patches with a reference implementation of RFC 7396, on a profile that two hubs edit concurrently and
+//! in sync.
 
 use serde_json::Map;
 

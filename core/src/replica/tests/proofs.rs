@@ -1,11 +1,11 @@
-//! Proofs that a key is revoked, for a peer that is told nothing else.
+//! Revocation proofs, for a peer that may receive nothing else.
 
 use super::*;
 use crate::authority::{Standing, proves_revocation};
 use crate::ids::FleetId;
 use crate::testing::{AUTHORITY, fleet as fleet_id};
 
-/// The authority's replica with hubs A and B, both of which wrote.
+/// Returns the authority's replica, with events of both hub A and hub B.
 fn written() -> Replica<MemoryStore> {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
@@ -18,7 +18,7 @@ fn written() -> Replica<MemoryStore> {
     authority
 }
 
-/// Revokes a key in as many parts as it wrote in scopes, all under one signature.
+/// Revokes a key with one part per scope that it wrote to, all under one signature.
 fn revoke(authority: &mut Replica<MemoryStore>, key: u16, stands: &Standing) {
     for (list, part) in stands.lists_within(1).iter().zip(1..) {
         let mut spec = json!(list);

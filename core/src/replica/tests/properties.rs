@@ -1,7 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! Laws of the replica on generated histories: three nodes write, exchange, checkpoint, settle, crash
-//! and reopen in any order; once they have exchanged everything they are the same, and projections
-//! kept up to date equal projections made anew.
+//! Property tests on generated histories: three nodes write, sync, checkpoint, flush, crash and reopen in any order.
+//! After a full sync they must be equal, and incremental projections must equal rebuilt ones.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +25,7 @@ enum Step {
         field: u8,
         value: u8,
     },
-    /// Writes more than one event holds.
+    /// A write that needs several events.
     Large {
         node: usize,
         name: u8,
@@ -52,7 +51,7 @@ enum Step {
         from: usize,
         to: usize,
     },
-    /// Carries what is missing of one scope, one record at a time and each twice.
+    /// A sync of one scope, one record at a time and each delivered twice.
     Stutter {
         from: usize,
         to: usize,
@@ -156,7 +155,7 @@ fn take(nodes: &mut [Replica<MemoryStore>; 3], step: &Step, boots: &mut u64) {
     }
 }
 
-/// Every node holds all events of each write that it knows.
+/// Asserts that each node stores either all events of a write or none.
 fn check_writes_are_whole(nodes: &[Replica<MemoryStore>; 3]) {
     let mut sizes: BTreeMap<EventId, usize> = BTreeMap::new();
     for node in nodes {

@@ -1,4 +1,4 @@
-//! Second histories that a revoked key signs, where the revocation names what stands.
+//! Alternative histories forged with a revoked key, when the revocation pins the valid history by its head ids.
 
 use proptest::prelude::*;
 
@@ -36,12 +36,12 @@ fn enrol(node: &mut Node, key: u16) {
     node.commit().unwrap();
 }
 
-/// A copy of hub B as it is now, which goes on as the same run.
+/// Returns a clone of hub B that continues in its writer epoch.
 fn copy(b: &Node) -> Node {
     open(b.store().fork(), HUB_B, u64::from(HUB_B))
 }
 
-/// Revokes hub B, and names what this replica holds of it.
+/// Revokes hub B, pinning the heads that this replica stores of its chains.
 fn revoke(authority: &mut Node, name: &str) {
     let key = author(HUB_B);
     for (list, part) in authority.written_by(&key).lists().iter().zip(1..) {
@@ -53,7 +53,7 @@ fn revoke(authority: &mut Node, name: &str) {
     authority.commit().unwrap();
 }
 
-/// Everybody hands everybody what they lack, as often as peers are asked.
+/// Syncs all pairs of replicas for several rounds.
 fn exchange(nodes: &mut [&mut Node]) {
     let count = nodes.len();
     for _ in 0..5 {
@@ -65,7 +65,7 @@ fn exchange(nodes: &mut [&mut Node]) {
     }
 }
 
-/// The authority, hub A and hub B with what B wrote in several scopes, and who was hub B before most of that.
+/// Returns the authority and hub A, with hub B's events in several scopes, and a clone of B taken before most of them.
 fn written(events: u64) -> (Node, Node, Node) {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::Profile, "acme", "store-base", profile());
@@ -97,7 +97,7 @@ fn assert_stands(node: &Node, honest: u64) {
 
 #[test]
 fn a_second_history_of_a_revoked_key_takes_nothing_back_of_what_stands() {
-    // As long as the true one, shorter, and longer.
+    // The forged history is as long as the real one, shorter, or longer.
     for forged in [3, 1, 9] {
         let (mut authority, mut a, mut forger) = written(3);
         revoke(&mut authority, "r1");
@@ -105,7 +105,7 @@ fn a_second_history_of_a_revoked_key_takes_nothing_back_of_what_stands() {
         carry(&authority, &mut a);
         carry(&a, &mut site);
         forge(&mut forger, forged);
-        // A stolen edge hands it to all whom it meets.
+        // A compromised edge sends it to all its peers.
         let mut edge = open(MemoryStore::new(), EDGE, 1);
         carry(&forger, &mut edge);
         for node in [&mut authority, &mut a, &mut site] {
@@ -149,7 +149,7 @@ fn a_replica_that_met_the_forged_history_first_gets_the_named_one() {
         assert_stands(&c, 4);
         assert!(!c.is_faulty(&profiles()));
         exchange(&mut [&mut authority, &mut a, &mut c]);
-        // A hub that begins with its log meets the second history first as well.
+        // A new hub that syncs from this log also receives the forged history first.
         let mut newcomer = open(MemoryStore::new(), 30, 1);
         (0..3).for_each(|_| drop(carry(&c, &mut newcomer)));
         for node in [&a, &c, &newcomer] {
@@ -213,7 +213,7 @@ fn events_beyond_the_named_ones_count_on_no_branch() {
 fn a_fork_that_was_known_before_ends_what_stands_and_an_earlier_one_changes_nothing() {
     let (_, mut a, mut forger) = written(4);
     let mut early = copy(&forger);
-    // It parts behind the third event.
+    // This clone forks after the third event.
     let mut trunk = copy(&forger);
     (0..2).for_each(|value| set(&mut trunk, "honest", value));
     let mut late = copy(&trunk);
@@ -228,7 +228,7 @@ fn a_fork_that_was_known_before_ends_what_stands_and_an_earlier_one_changes_noth
     exchange(&mut [&mut authority, &mut early]);
     assert_eq!(authority.authority().fork(&profiles(), &chain()), Some(2));
     assert_eq!((get(&authority, "honest"), get(&authority, "early")), (json!(1), Value::Null));
-    // Revoked once more, it keeps what stood.
+    // A second revocation keeps the same events valid.
     revoke(&mut authority, "r2");
     assert_eq!(get(&authority, "honest"), json!(1));
     forge(&mut forger, 1);
@@ -308,7 +308,8 @@ fn take(nodes: &mut [Node], act: &Act, number: usize) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(64)))]
 
-    /// Three copies of one run write, the authority revokes their key with what it has met, and all exchange.
+    /// Three clones write in one writer epoch, the authority revokes their key at the branch that it has received, and
+    /// all sync.
     #[test]
     fn replicas_that_meet_are_the_same_whatever_branch_a_revocation_names(
         acts in prop::collection::vec(act(), 1..40),

@@ -1,4 +1,5 @@
-//! Settling and reopening cost what changed, also while writes go round many documents.
+//! The cost of flushing to segments and of reopening is proportional to what changed, even when writes cycle through
+//! many documents.
 
 use super::*;
 use crate::log::TAIL_EVENTS_KEPT;
@@ -14,12 +15,12 @@ fn a_burst_writes_the_record_of_a_document_once_for_several_events() {
     go_round(&mut node, 16 * PROFILES);
 
     let keys = |operation: &Operation| if let Operation::Apply { keys, .. } = operation { *keys } else { 0 };
-    // Tail and runs take some 1,000 keys.
+    // The shared log and the segments account for about 1,000 keys.
     let written = log.operations()[before..].iter().map(keys).sum::<usize>() as u64;
     assert!(written < 6 * PROFILES, "{written} keys");
 }
 
-/// The record of the scope is written while other documents wait for theirs.
+/// The scope's record is written while some documents' records are still unflushed.
 #[test]
 fn a_replica_that_was_killed_in_a_burst_reads_each_record_about_once() {
     let mut node = with_profiles(MemoryStore::new());
@@ -57,7 +58,7 @@ fn a_replica_drops_its_cached_documents_only_once_nothing_is_left_to_settle() {
     assert!(!is_cached(&node));
 }
 
-/// Each event builds on one that no value refers to any more, so the replica has to look into its log.
+/// Each event depends on one that no value references any more, so the replica must read its log.
 #[test]
 fn concurrent_changes_of_many_documents_share_their_reads_of_the_log() {
     let mut node = with_profiles(MemoryStore::new());
@@ -89,7 +90,7 @@ fn with_profiles<S: Store>(store: S) -> Replica<S> {
     node
 }
 
-/// Changes the profiles in turn, 16 with each commit.
+/// Changes the profiles round-robin, 16 per commit.
 fn go_round(node: &mut Replica, changes: u64) {
     go_round_from(node, 0, changes);
 }

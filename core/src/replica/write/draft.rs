@@ -1,6 +1,6 @@
-//! From a change to its events, for the replica itself or another key to sign.
+//! Builds the events of a change, to be signed by this replica or by an external key.
 //!
-//! Nearly every change is one event. A larger one becomes several events, of which each depends on the one before.
+//! Nearly every change is one event. A larger one becomes several events, each depending on the previous one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,12 +22,12 @@ use crate::replica::query::as_of::is_far_ahead;
 use crate::replica::write::{Write, WriteError};
 use crate::store::StoreError;
 
-/// Most bytes of the operations of one change.
+/// Maximum size of the operations of one change, in bytes.
 ///
-/// The headers of its events take less than the rest of a group. A part of a change has 4,096 operations or over 31 KiB
-/// of them, so a change has fewer events than a group may have.
+/// The rest of a group's size is reserved for event headers. Each part of a split change has 4,096 operations or over
+/// 31 KiB of them, so a change never exceeds a group's event limit.
 pub const CHANGE_BYTES_MAX: usize = GROUP_BYTES_MAX - 16 * 1024;
-/// Most events that [`EXTENSION_OVERWRITES`] names. A write that overwrites more goes without it.
+/// Maximum number of events listed in [`EXTENSION_OVERWRITES`]. A write that overwrites more omits the extension.
 const OVERWRITES_MAX: usize = 16;
 
 /// The content of a new change, which has no header yet.
@@ -38,9 +38,10 @@ pub(in crate::replica) struct Draft {
 }
 
 impl Draft {
-    /// The next events of one of the replica's authors: the first one names the change, and the others continue it.
+    /// Builds the change's events as the next ones of the signer `author`. The first identifies the write, and any
+    /// others are continuations.
     ///
-    /// The caller gives up the state. So nothing else shares it when the events change it in place.
+    /// Consumes `state`, so that it is unshared when the events are applied to it in place.
     pub(in crate::replica) fn events(
         mut self,
         held: &Held,
@@ -52,7 +53,7 @@ impl Draft {
         if write.document.kind() == Kind::Entry && !state.heads().is_empty() {
             self.name_overwritten(&state);
         }
-        // A checkpoint is one event, and so is each word about a key.
+        // Site-written documents must fit into a checkpoint, which is one event. So is each statement about a key.
         let is_of_keys = matches!(write.document.kind(), Kind::Hub | Kind::Member | Kind::Revocation);
         let rest = if is_of_keys || write.document.is_site_written() {
             check_one_event(&self.operations)?;
@@ -68,7 +69,7 @@ impl Draft {
         if header.lamport + rest.len() as u64 > LAMPORT_MAX {
             return Err(WriteError::Exhausted(write.document.clone()));
         }
-        // A copy of a replica whose own key is the authority's forks all that it writes.
+        // Only for an added authority key: a clone of a replica whose own key is the authority's forks all its chains.
         let header = if author > 0 && is_of_keys && key == held.fleet.into() {
             in_own_boot(held, author, header, &self.operations)
         } else {
@@ -97,7 +98,7 @@ impl Draft {
         }
     }
 
-    /// Keeps the operations of the first event, and returns those of the others.
+    /// Splits the operations into events. Keeps those of the first event, and returns those of the others.
     fn split(&mut self) -> Result<Vec<Vec<Operation>>, WriteError> {
         let bytes = operations_bytes(&self.operations);
         if bytes <= EVENT_BYTES_MAX && self.operations.len() <= OPERATIONS_MAX {
@@ -124,7 +125,7 @@ impl Draft {
         Ok(parts)
     }
 
-    /// The header of the next event of a chain.
+    /// Builds the header of the next event of `chain`.
     fn header(
         &self,
         held: &Held,
@@ -164,10 +165,9 @@ impl Draft {
 }
 
 impl Replica {
-    /// Drafts a write as the first event of a new boot of another key.
+    /// Builds an unsigned event for a write, as the first of a new writer epoch of an external key.
     ///
-    /// The event lacks only the signature of that key. The replica stages nothing. `None` if the write would change
-    /// nothing.
+    /// Stages nothing. Returns `None` if the write would change nothing.
     pub fn draft(&self, write: &Write, chain: ChainId) -> Result<Option<Event>, WriteError> {
         if !self.authority().allows(&chain.author, &write.document) {
             return Err(WriteError::Forbidden(write.document.clone()));
@@ -181,10 +181,10 @@ impl Replica {
     }
 }
 
-/// Makes an event the first and only one of a boot that follows from what it says.
+/// Moves an event into a single-event writer epoch whose id is derived from the event's content.
 ///
-/// A copy of a running machine goes on in the same boot. What the copy signs then forks no chain on which another
-/// word of the authority stands.
+/// A clone of a running machine continues in the same writer epoch. With one epoch per statement, what the clone signs
+/// cannot fork a chain that carries another statement of the authority.
 fn in_own_boot(held: &Held, author: usize, header: Header, operations: &[Operation]) -> Header {
     let chain = ChainId { author: header.chain.author, boot: held.signer.boot(author) };
     let header = Header { chain, ..header }.alone();
@@ -193,10 +193,10 @@ fn in_own_boot(held: &Held, author: usize, header: Header, operations: &[Operati
     Header { chain: ChainId { boot, ..chain }, ..header }
 }
 
-/// The next event of a document builds on these events, and has this Lamport time.
+/// Returns the dependencies and the Lamport time of a document's next event.
 ///
-/// It builds on all heads, unless there are more than an event can name. Heads with an effect then come first, and the
-/// others stay heads.
+/// It depends on all heads, up to the dependency limit. Above it, effective heads are preferred and the others remain
+/// heads.
 fn causes(
     held: &Held,
     document: &Document,
@@ -218,12 +218,12 @@ fn causes(
     Ok((causes, lamport))
 }
 
-/// The clock, raised above every event that the document shows, except those from a clock far ahead.
+/// Returns `time_ms`, raised to the latest timestamp in `state`, ignoring timestamps from clocks far ahead.
 fn time_above(time_ms: u64, state: &DocumentState) -> u64 {
     state.times_ms().filter(|cause_ms| !is_far_ahead(*cause_ms, time_ms)).fold(time_ms, u64::max)
 }
 
-/// The event that continues the write of another one, which is the last of its chain and document.
+/// Builds the event that continues the write of `before`, which must be the last event of its chain and document.
 pub(in crate::replica) fn continuation(before: &Event, operations: Vec<Operation>) -> Event {
     let header = before.header();
     let header = Header {
@@ -246,7 +246,7 @@ fn check_notes(write: &Write) -> Result<(), WriteError> {
     Ok(())
 }
 
-/// One event has room for these operations.
+/// Checks that the operations fit into one event.
 fn check_one_event(operations: &[Operation]) -> Result<(), WriteError> {
     if operations.len() > OPERATIONS_MAX {
         return Err(too_large("changed values", OPERATIONS_MAX, operations.len()));

@@ -32,13 +32,13 @@ pub struct EntryWrite {
 /// Writes to distinct entries and logs of one collection, which every replica applies atomically.
 #[derive(Debug, Clone)]
 pub struct EntryCommit {
-    /// The writes.
+    /// The writes, at most one per entry or log.
     pub writes: Vec<EntryWrite>,
-    /// The user or program that writes.
+    /// The user or service account that writes.
     pub by: String,
     /// The reason, which may be empty.
     pub reason: String,
-    /// The clock, in milliseconds since 1970.
+    /// Wall-clock time of the commit, in milliseconds since 1970.
     pub time_ms: u64,
     /// Whether the commit wins or loses against a concurrent one in all entries alike.
     ///
@@ -47,7 +47,7 @@ pub struct EntryCommit {
     pub is_ordered: bool,
 }
 
-/// The last event of a commit. A replica that holds it holds the whole commit.
+/// Identifier of a commit: its last event. A replica that stores that event stores the whole commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitId {
     /// The collection's scope.
@@ -71,7 +71,7 @@ impl Replica {
         let Some(first) = writes.first().map(|write| write.document.clone()) else { return Ok(None) };
         assert!(writes.is_sorted_by(|a, b| a.document < b.document), "a commit writes each entry once");
         let scope = first.scope();
-        // A site's node has added its key a second time, with a writer epoch that is never retired.
+        // A site's node has added its key a second time, with a writer epoch that is never fenced.
         let author = self.index_for(Some(self.author()))?;
         let mut origin = Write::new(first, ChangeRequest::Delete, &by, time_ms);
         origin.reason = reason;
@@ -127,7 +127,7 @@ fn linked(drafts: &[Arc<Event>], is_ordered: bool) -> Vec<Arc<Event>> {
     events
 }
 
-/// Refuses what peers would refuse to decode.
+/// Rejects an operation that peers would fail to decode.
 fn check_operation(operation: &Operation) -> Result<(), FlattenError> {
     let path = operation.path();
     if !is_pointer(path) {

@@ -1,4 +1,4 @@
-//! Writes of several documents that every replica takes together.
+//! Atomic writes of several documents in one scope.
 
 use crate::event::record::group::GROUP_EVENTS_MAX;
 use crate::replica::Replica;
@@ -6,16 +6,15 @@ use crate::replica::write::draft::{CHANGE_BYTES_MAX, too_large};
 use crate::replica::write::{Write, WriteError, Written};
 
 impl Replica {
-    /// Makes all of these changes in one group, or none. Every replica holds all of them or none.
+    /// Stages all these changes as one group, or none on error. Every replica stores all of them or none.
     ///
-    /// Each one changes another document, and all documents are in one scope. The changes have up to 64 events and 496
-    /// KiB of operations together.
+    /// Each write must change a different document. Together they may have up to 64 events and 496 KiB of operations.
     ///
     /// # Panics
-    /// If the documents are in several scopes.
+    /// If the documents are in different scopes.
     pub fn write_together(&mut self, writes: Vec<Write>) -> Result<Vec<Written>, WriteError> {
         let scopes = writes.windows(2).all(|pair| pair[0].document.scope() == pair[1].document.scope());
-        assert!(scopes, "a group is of one scope");
+        assert!(scopes, "all writes of a group must be in one scope");
         let mut events = 0;
         let mut bytes = 0;
         for write in &writes {

@@ -220,7 +220,7 @@ fn exchange(nodes: &mut [Replica<MemoryStore>; 3], pair: Option<(usize, usize)>)
     }
 }
 
-/// Returns the fleet with the profiles and overrides that a replica holds.
+/// Returns the fixture with the profiles and overrides that a replica stores.
 fn as_held(fleet: &Fleet, node: &Replica<MemoryStore>) -> Fleet {
     let list = |kind| {
         let views = node.list(kind, Some("acme"), &BTreeMap::new()).unwrap();
@@ -466,7 +466,7 @@ fn scalar(of_profile: bool) -> BoxedStrategy<Value> {
         json!(true),
         json!(9_007_199_254_740_992_i64),
     ]);
-    // In overrides these are ordinary texts.
+    // In overrides these are ordinary strings.
     let mentioning = prop::sample::select(vec![
         json!("${n}"),
         json!("${s}"),

@@ -1,4 +1,4 @@
-//! Laws of resolution, checked on generated inputs.
+//! Property tests of resolution.
 
 use std::cell::Cell;
 

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! What was only here is lost with its record and named; what builds on it waits, and stops nobody.
+//! Recovery from lost log records: events without another copy are reported as lost, and their dependents are
+//! quarantined without blocking peers or writers.
 
 use std::sync::{Arc, Mutex};
 
@@ -36,7 +37,7 @@ fn values(node: &Replica, name: &str) -> Vec<String> {
     values.unwrap_or_default()
 }
 
-/// Two events fill a run.
+/// Returns a value large enough that two events fill a segment.
 fn filler() -> String {
     "x".repeat(2_000)
 }
@@ -45,7 +46,8 @@ fn profiles() -> Scope {
     "profiles/acme".parse().unwrap()
 }
 
-/// The disk of `a` with a record of its kind rotten, counted from the last.
+/// Returns a copy of `disk` with one corrupt record: among the keys that start with the byte `kind`, the one selected
+/// by `from_last`, counted from the end.
 fn rotten(disk: &MemoryStore, kind: u8, from_last: usize) -> FaultyStore {
     let store = FaultyStore::new(disk.fork(), 1, FaultCounts::default());
     let keys = store.keys();
@@ -62,7 +64,7 @@ fn only_events_after_a_lost_record_of_the_tail_wait_for_it() {
     carry(&a, &mut b);
     set(&mut b, "base", "two");
     carry(&b, &mut a);
-    // Of a run of its own, so that its chain does not need what is lost.
+    // Written in a new writer epoch, so that its chain does not depend on the lost record.
     let mut a = open(a.store().fork(), HUB_A, 5);
     set(&mut a, "base", "three");
     set(&mut b, "other", "four");
@@ -77,13 +79,13 @@ fn only_events_after_a_lost_record_of_the_tail_wait_for_it() {
     let lost = node.lost();
     assert_eq!((lost.len(), lost[0].chain.author, lost[0].from_seq, lost[0].to_seq), (1, b.author(), 1, 1));
 
-    // Others can be served, and it can be written to.
+    // The replica still serves peers and accepts writes.
     set(&mut node, "mine", "five");
     let (_, mut newcomer, _) = fleet();
     assert!(carry(&node, &mut newcomer).wanted.is_empty());
     assert_eq!(values(&newcomer, "mine"), ["five"]);
 
-    // It is there still after another start, and comes in once what it waits for does.
+    // The quarantined event survives a restart, and is applied once its dependency arrives.
     let mut node = open(node.store().image(), HUB_A, 7);
     assert_eq!(node.set_aside(), [(profiles(), 2)].into());
     carry(&b, &mut node);
@@ -94,7 +96,7 @@ fn only_events_after_a_lost_record_of_the_tail_wait_for_it() {
     assert_eq!(values(&open(node.store().image(), HUB_A, 8), "base"), ["one", "three", "two"]);
 }
 
-/// The checkpoint lists closed boots of which this node holds nothing.
+/// The checkpoint lists fenced writer epochs of which this node stores no events.
 #[test]
 fn events_that_wait_for_a_boot_retirement_arrive_with_it() {
     let (_, mut hub, edge) = fleet();
@@ -158,7 +160,7 @@ fn a_lost_event_without_another_copy_is_named_and_stops_no_peer() {
         }]
     );
     assert_eq!(values(&node, "base"), ["one", "two"]);
-    // A new run goes on without it, and the hub takes all of that.
+    // A new writer epoch continues without the lost event, and the hub accepts all its events.
     set(&mut node, "base", "five");
     assert!(carry(&node, &mut b).wanted.is_empty());
     assert_eq!(values(&b, "base"), ["five", "one", "two"]);
@@ -196,7 +198,8 @@ fn lost_events_without_a_copy_are_given_up_with_their_dependents() {
     assert_eq!(node.scrub_scope(&profiles()).unwrap().unwrap().missing, 0);
 }
 
-/// What is made anew from the log does not tell of a run that is lost as well, so what stands behind it is merged again.
+/// Scope records rebuilt from the log do not reveal that a segment is lost too, so the events after it are merged
+/// again.
 #[test]
 fn a_lost_run_is_noticed_when_scope_records_are_rebuilt() {
     let (mut a, mut b, _) = fleet();
@@ -223,7 +226,7 @@ fn a_lost_run_is_noticed_when_scope_records_are_rebuilt() {
     }
 }
 
-/// Records of the tail stay until the oldest of it is settled, so some hold what runs hold as well.
+/// Shared log records stay until their oldest entry is flushed, so some duplicate events that are already in segments.
 #[test]
 fn events_after_a_lost_run_are_quarantined_with_those_of_the_tail() {
     let (mut a, mut b, _) = fleet();
@@ -246,7 +249,7 @@ fn events_after_a_lost_run_are_quarantined_with_those_of_the_tail() {
     replica.documents.settle_part(crate::log::Size { events: 2, bytes: usize::MAX }).unwrap();
     a.flush_store().unwrap();
 
-    // The last run but one of this scope; that of the site comes behind.
+    // Corrupt this scope's second-to-last segment. The site's segment sorts after it.
     let store = rotten(&a.store().fork(), b'r', 2);
     let number = store.keys().iter().rposition(|key| key[0] == b's').unwrap();
     store.rot(number as u64, |_| true).unwrap();
@@ -257,7 +260,7 @@ fn events_after_a_lost_run_are_quarantined_with_those_of_the_tail() {
     same(&node, &a);
 }
 
-/// The power fails at each batch in turn while the store is opened over a lost record.
+/// Simulates a power failure at each batch in turn while a store with a lost record is opened.
 #[test]
 fn a_crash_during_a_quarantine_loses_no_entry() {
     let (mut a, mut b, _) = fleet();
@@ -288,7 +291,7 @@ fn a_crash_during_a_quarantine_loses_no_entry() {
     assert!(batches > 5, "{batches}");
 }
 
-/// A store that takes so many batches more.
+/// A store that fails after accepting `batches_left` more batches.
 struct Dying {
     disk: Arc<Mutex<FaultyStore>>,
     batches_left: u64,

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! Stores close, some open again under their old name, and what was does not come back.
+//! Sites are decommissioned and recreated under the same name, and their old data never returns.
 
 use crate::store::Store;
 use proptest::prelude::*;
@@ -22,7 +22,7 @@ fn store() -> Scope {
     "sites/acme/store-17".parse().unwrap()
 }
 
-/// The same hub as another run of it, which holds the authority's key.
+/// Opens hub A in the writer epoch `run`, with the authority's key added.
 fn with_authority<S: Store>(store: S, run: u64) -> Replica<S> {
     let mut hub = open(store, HUB_A, run);
     hub.add_author(key(AUTHORITY), boot(run));
@@ -48,7 +48,7 @@ fn machine(till: &mut Replica, name: &str) {
     till.commit().unwrap();
 }
 
-/// Makes the site anew, with a node that has another key.
+/// Recreates the site, with a node that has a new key.
 fn open_again(hub: &mut Replica) {
     put(hub, Kind::Site, "acme", "store-17", json!({"spec": {"region": "eu"}}));
     let spec = json!({"key": author(NEW_TILL).to_string(), "role": "edge", "node": "n1"});
@@ -107,7 +107,7 @@ fn a_decommissioned_site_leaves_every_hub_and_no_peer_brings_it_back() {
 fn only_the_authority_decommissions_a_site() {
     let (mut a, mut b, _) = fleet();
     assert!(matches!(close(&mut a), Err(WriteError::UnknownAuthor(_))));
-    // A hub that makes such a record all the same is asked for what it cannot have.
+    // A tombstone forged by a hub is not accepted: the receiver requests data that the forger cannot have.
     let mut forger = with_authority(b.store().fork(), 5);
     close(&mut forger).unwrap();
     let record = forger.log(&store(), 0, usize::MAX).unwrap().entries.remove(0);
@@ -130,7 +130,7 @@ fn a_store_opens_again_under_its_old_name() {
     note(&mut a, "old");
     carry(&a, &mut b);
     close(&mut a).unwrap();
-    // By the same run of the hub that had written there before.
+    // Recreate it in the writer epoch that wrote to the old site.
     open_again(&mut a);
     note(&mut a, "new");
     let mut till = open(MemoryStore::new(), NEW_TILL, 1);
@@ -150,7 +150,7 @@ fn a_store_opens_again_under_its_old_name() {
     machine(&mut old_till, "m9");
     assert_eq!(carry(&old_till, &mut b).accepted, 0);
 
-    // And closes again: one record stays, however often.
+    // Decommission it again: only one tombstone remains.
     close(&mut a).unwrap();
     carry(&a, &mut b);
     same(&a, &b);
@@ -160,7 +160,7 @@ fn a_store_opens_again_under_its_old_name() {
     assert!(record.bytes.len() < 1_000, "{} bytes", record.bytes.len());
 }
 
-/// Whoever enrols may name any key.
+/// An enrolment may name any key.
 #[test]
 fn keys_of_hubs_and_of_other_stores_go_on_when_a_store_closes() {
     const NEIGHBOUR: u16 = 8;
@@ -179,8 +179,8 @@ fn keys_of_hubs_and_of_other_stores_go_on_when_a_store_closes() {
     assert!([NEIGHBOUR, HUB_B].iter().all(|number| !a.authority().is_revoked(&author(*number))));
 }
 
-/// Documents that are executed anew have positions without events. Had a later event one of these, it would count as
-/// executed.
+/// Replayed documents consume positions that have no event. A later event that reused one would count as already
+/// applied.
 #[test]
 fn no_position_is_given_out_again_after_a_crash_while_a_store_closes() {
     const OUTDATED: usize = 20;
@@ -202,7 +202,7 @@ fn no_position_is_given_out_again_after_a_crash_while_a_store_closes() {
     authority.commit().unwrap();
     carry(&authority, &mut a);
     assert_eq!(a.outdated(), OUTDATED);
-    // Whatever of these comes once more has its document executed first.
+    // Receiving one of these again forces the replay of its document.
     let repeated = b.log(&profile(0).scope(), 0, usize::MAX).unwrap().entries;
     let repeated = repeated.into_iter().rev().take(OUTDATED).rev().map(|entry| entry.bytes);
     let records: Vec<_> = repeated.chain([record]).collect();
@@ -243,7 +243,7 @@ fn unknown_changes_of_people_are_named() {
     assert_eq!(a.unknown_when_decommissioned().unwrap(), []);
 }
 
-/// The store fails at each batch in turn, at the hub that drops the site and at one that hears of it.
+/// The store fails at each batch in turn, both at the decommissioning hub and at one that receives the tombstone.
 #[test]
 fn a_crash_while_a_store_closes_leaves_all_of_it_or_the_record() {
     let (a, b, _) = fleet();
@@ -291,7 +291,7 @@ fn a_crash_while_a_store_closes_leaves_all_of_it_or_the_record() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::testing::cases(48)))]
 
-    /// Hubs as they were at several times, and tills, are met in any order and any number of times.
+    /// Syncs with snapshots of hubs from several times, and with edges, in any order and any number of times.
     #[test]
     fn replicas_end_equal_in_any_order_of_meeting(met in proptest::collection::vec(0usize..6, 0..12)) {
         let (a, b, mut old_till) = fleet();

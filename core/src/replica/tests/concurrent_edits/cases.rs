@@ -1,4 +1,4 @@
-//! The table: two edits, and what becomes of them.
+//! Table of concurrent edits and their expected outcomes.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ pub(super) fn all() -> Vec<Case> {
     [values(), shapes(), lists(), labels(), objects(), joins()].into_iter().flatten().collect()
 }
 
-/// Single values, set and removed.
+/// Cases that set and remove single values.
 fn values() -> Vec<Case> {
     let base = || json!({"a": 1, "b": 1});
     vec![
@@ -44,7 +44,7 @@ fn values() -> Vec<Case> {
     ]
 }
 
-/// Maps, and what is above and below.
+/// Cases that edit a map and its parents or children.
 fn shapes() -> Vec<Case> {
     let tree = || json!({"pos": {"x": 1, "y": 1}});
     let pos = |patch: Value| Edit::Patch(json!({"spec": {"values": {"pos": patch}}}));
@@ -113,7 +113,7 @@ fn shapes() -> Vec<Case> {
     ]
 }
 
-/// Lists are one value each, in the stored document also where `listKeys` merges them by element later.
+/// Cases for lists. A list is one register, even where `listKeys` merges it by element during resolution.
 fn lists() -> Vec<Case> {
     let base = || json!({"dns": [1, 2]});
     let keyed = || json!({"users": [{"name": "ops"}]});
@@ -173,7 +173,7 @@ fn labels() -> Vec<Case> {
     ]
 }
 
-/// The document as a whole.
+/// Cases that create or delete the whole document.
 fn objects() -> Vec<Case> {
     let base = || json!({"a": 1, "b": 1});
     let none = |name, left, right| Case { base: None, ..case(name, json!({}), [left], [right]) };
@@ -223,7 +223,7 @@ fn objects() -> Vec<Case> {
     ]
 }
 
-/// Fields with a join: the order among their values decides, whoever was later.
+/// Cases for lattice fields, where the order of the values decides instead of the stamps.
 fn joins() -> Vec<Case> {
     let state = |state: &str| Edit::Patch(json!({"spec": {"state": state}}));
     let subject = json!({"kind": "App", "name": "pos", "channel": "stable", "to": "2.4.0"});
@@ -274,7 +274,7 @@ fn profile(values: Value) -> Value {
     json!({"spec": {"priority": 100, "selector": {"matchAll": true}, "values": values}})
 }
 
-/// Two people who edit a profile with these values.
+/// Builds a case in which two users edit a profile whose values are `base`.
 fn case(name: &'static str, base: Value, left: impl Into<Vec<Edit>>, right: impl Into<Vec<Edit>>) -> Case {
     Case {
         name,

@@ -20,7 +20,7 @@ use crate::testing::{carry, enrolled, open, put};
 const HUB: u16 = 1;
 const OTHER_HUB: u16 = 2;
 const EDGE: u16 = 3;
-/// The only other bytes in the source of the keys: the first letter of each key.
+/// The first byte of each kind of store key.
 const FIRST_LETTERS: &str = "mpsdtrelcfwx";
 
 #[test]
@@ -109,7 +109,7 @@ fn scope() -> ScopeState {
     }
 }
 
-/// A hub writes a profile and a record of its own. It settles the profile, and then writes another.
+/// Returns a hub that has written a profile and a local record, flushed to segments, and then written another profile.
 fn daily() -> (Written, Replica<Written>) {
     let (written, mut hub) = hub(&fleet());
     write(&mut hub, "pos");
@@ -130,7 +130,7 @@ fn rewrite(hub: &mut Replica) {
     hub.documents.held.log.write_anew(&profiles(), 0, &mut same, (&key, &record)).unwrap();
 }
 
-/// A hub learns that the key of another is revoked, and executes the documents of that hub again.
+/// Returns the store of a hub that has received another hub's revocation and replays that hub's documents.
 fn revoked() -> Written {
     let mut authority = fleet();
     let mut other = open(MemoryStore::new(), OTHER_HUB, 6);
@@ -145,7 +145,7 @@ fn revoked() -> Written {
     written
 }
 
-/// A hub learns that a site is decommissioned, and holds a change that the authority did not know.
+/// Returns the store of a hub that has received a site's tombstone while it had a change unseen by the authority.
 fn decommissioned() -> Written {
     let mut authority = fleet();
     let (written, mut hub) = hub(&authority);
@@ -159,7 +159,7 @@ fn decommissioned() -> Written {
     written
 }
 
-/// A hub opens a store that lost a run, and a record in the middle of the tail.
+/// Returns the store of a hub that reopened after losing a segment and a record in the middle of the shared log.
 fn damaged() -> Written {
     let (_, mut hub) = daily();
     write(&mut hub, "net");

@@ -85,7 +85,7 @@ fn a_concurrent_change_reads_no_more_after_a_long_history() {
     assert!(one.held().indexed_history(&entry("milk")).unwrap().is_some());
 }
 
-/// The till hears of the office's events with a lag, so each of its own builds on one far back in the office's log.
+/// The till receives the office's events with a lag, so each of its own depends on one far back in the office's log.
 #[test]
 fn a_catch_up_in_many_batches_reads_the_concurrent_events_once() {
     let reads_for = |sales: usize| {
@@ -188,7 +188,7 @@ fn a_fork_withdraws_both_branches() {
     assert_eq!(state(first, "milk"), state(&copy, "milk"));
 }
 
-/// Returns a store with so many entries, all written to disk.
+/// Returns a store with the given number of entries, all written to disk.
 fn filled(entries: usize) -> Node {
     let mut node = stores(1).remove(0);
     (0..entries).for_each(|key| stage(&mut node, vec![(&format!("{key:04}"), vec![set("/spec/x", key)])]));

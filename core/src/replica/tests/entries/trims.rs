@@ -1,4 +1,4 @@
-//! Trims: what they drop, and what becomes of the writes of a store that was offline.
+//! Trims: what they drop, and how they merge with the writes of a store that was offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -282,9 +282,9 @@ fn a_trimmed_scope_survives_the_loss_of_its_records() {
     }
 }
 
-/// The twin is the set of all events that were ever written, as a fleet without trims would hold it.
+/// The twin is a reference model with every event ever written, as in a fleet without trims.
 ///
-/// In every second story, the second store is replaced by a copy of the first, and both trim.
+/// In every second run, the second store is replaced by a copy of the first, and both trim.
 #[test]
 fn trimmed_fleets_converge_and_agree_with_an_untrimmed_twin() {
     for seed in seeds(64) {
@@ -300,7 +300,7 @@ fn trimmed_fleets_converge_and_agree_with_an_untrimmed_twin() {
                 sync(second, last);
                 (nodes[1], numbers[1]) = (reopen(nodes[0].store().fork(), 1, 10 + step), 1);
             } else if random.chance(sync_per_mille) {
-                // The third store is offline for the middle of the story.
+                // The third store is offline during the middle of the run.
                 let from = (at + random.within(1..3) as usize) % 3;
                 if !(50..120).contains(&step) || from.max(at) < 2 {
                     let [from, to] = nodes.get_disjoint_mut([from, at]).unwrap();
@@ -408,7 +408,7 @@ fn delete(node: &mut Replica, key: &str) {
     write(node, key, operations);
 }
 
-/// Returns a store that has repeated what its last flush did not cover.
+/// Returns a reopened copy of a store that has redone the work lost since its last fsync.
 fn finished(node: &Node) -> Node {
     let mut node = reopen(node.store().fork(), 7, 10);
     finish(&mut node);

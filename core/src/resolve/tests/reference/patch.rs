@@ -107,7 +107,7 @@ pub(super) fn literal(value: &Value, depth: usize) -> Result<(), &'static str> {
 #[derive(Debug, Clone)]
 pub(super) enum Out {
     Map(BTreeMap<String, Out>),
-    /// A removed element keeps its place, without content.
+    /// A removed element keeps its position, without content.
     List(String, Vec<(String, Key, Option<Out>)>),
     /// A value, and whether a profile wrote it.
     Leaf(Value, bool),

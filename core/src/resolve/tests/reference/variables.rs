@@ -1,4 +1,4 @@
-//! Variables, and their substitution in texts.
+//! Variables, and their substitution in strings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +91,7 @@ pub(super) fn fits(
     if fits && bounds.iter().all(inside) { Ok(()) } else { Err("Variable") }
 }
 
-/// Splits a text into parts. Each has a flag that tells whether it is the name of a variable.
+/// Splits a string into parts, each with a flag that is true for a variable name.
 pub(super) fn pieces(text: &str) -> Result<Vec<(String, bool)>, &'static str> {
     let mut out = Vec::new();
     let mut literal = String::new();
