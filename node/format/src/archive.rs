@@ -31,14 +31,14 @@ const MEMBERS_MAX: usize = 131_072;
 /// Maximum length of all paths and link targets in an archive of images, in bytes.
 const PATHS_BYTES_MAX: u64 = 32 << 20;
 
-/// The type of a file, by its content.
+/// The kind of archive that a file contains, detected from its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArchiveType {
     /// A compressed Helm chart.
     Chart,
     /// An OCI image layout, or an archive of `docker save`. It may be compressed.
     Images,
-    /// Any other archive, or no archive.
+    /// Any other archive, or a file that is not an archive.
     Other,
 }
 
@@ -108,7 +108,7 @@ pub fn index_images(path: &Path) -> io::Result<MemberIndex> {
     Ok(index)
 }
 
-/// What the members of an archive have shown so far.
+/// Evidence about an archive's type, accumulated while scanning its members.
 #[derive(Default)]
 struct Survey {
     is_compressed: bool,
@@ -170,7 +170,7 @@ fn chart_bytes(chart: &mut dyn Read, bytes_max: u64, depth: usize) -> io::Result
         Ok(())
     })?;
     if !is_tar {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the chart or a subchart is no tar archive"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the chart or a subchart is not a tar archive"));
     }
     let bytes = stream.drain(bytes_max - subcharts_bytes)? + subcharts_bytes;
     if bytes > bytes_max { Err(chart_too_large()) } else { Ok(bytes) }

@@ -39,10 +39,10 @@ pub enum Format {
     Env,
 }
 
-/// Options of the output, apart from the format.
+/// Options for rendering a configuration: the subtree to output, and ConfigMap metadata.
 #[derive(Debug, Clone, Default)]
 pub struct Shape {
-    /// Path of the values to write, as if they were all values. Applications are left out then.
+    /// Path of the subtree of `values` to output in place of all values. If set, `apps` is omitted.
     pub path: Option<String>,
     /// Name of the ConfigMap; `<site>-config` by default.
     pub name: Option<String>,
@@ -52,19 +52,19 @@ pub struct Shape {
     pub key: Option<String>,
 }
 
-/// Reason why nothing was written.
+/// Error from rendering a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
-    /// The path is invalid. Nothing was written.
+    /// The path is syntactically invalid.
     #[error("path: {0}")]
     Path(#[from] PathError),
-    /// The configuration has no value at the path. Nothing was written.
+    /// The configuration has no value at the path.
     #[error("path: the site has no value at {0}")]
     Unset(String),
-    /// The value is not a map, and Helm's values have to be one. Nothing was written.
-    #[error("path: the value at {0} is no map, which a chart's values are")]
+    /// The selected value is not a map, as Helm values must be.
+    #[error("path: the value at {0} is not a map, but a chart's values must be one")]
     NoMap(String),
-    /// Kubernetes would refuse the name. Nothing was written.
+    /// A name, namespace or key is not valid in Kubernetes.
     #[error("{field}: {why}")]
     Name {
         /// Field with the name.
@@ -72,12 +72,12 @@ pub enum FormatError {
         /// Description of the problem.
         why: String,
     },
-    /// Kubernetes would refuse the size. Nothing was written.
+    /// The content exceeds the size limit of a ConfigMap.
     #[error("the configuration is {0} bytes long; a ConfigMap holds at most {CONFIG_MAP_BYTES_MAX}")]
     TooLarge(usize),
 }
 
-/// Writes a configuration in the given format.
+/// Renders a configuration in the given format.
 pub fn write(config: &Value, format: Format, shape: &Shape) -> Result<String, FormatError> {
     let shown = match &shape.path {
         None => plain(config),
@@ -92,7 +92,8 @@ pub fn write(config: &Value, format: Format, shape: &Shape) -> Result<String, Fo
     })
 }
 
-/// Returns a configuration without the fields that are not written.
+/// Returns only the fields of a configuration that are rendered: `site`, `namespace`, `configHash`, `values` and
+/// `apps`.
 pub fn plain(config: &Value) -> Value {
     json!({
         "site": config["site"],
@@ -113,7 +114,8 @@ pub fn to_env(plain: &Value) -> String {
     env::to_env(plain)
 }
 
-/// Reads a configuration from JSON or YAML that a person or a program wrote. Returns `None` unless it is one map.
+/// Parses a rendered, possibly hand-edited JSON or YAML configuration file. Returns `None` unless it is a single
+/// document that is a map.
 pub fn read_back(bytes: &[u8]) -> Option<Value> {
     let read = [Dialect::Printed, Dialect::Of(Mode::Lenient)].into_iter().find_map(|dialect| {
         let mut documents = parse_as("", bytes, dialect).ok()?;
@@ -122,7 +124,7 @@ pub fn read_back(bytes: &[u8]) -> Option<Value> {
     read.filter(Value::is_object)
 }
 
-/// Returns the configuration as if the values below a path were all.
+/// Returns the configuration with `values` replaced by the subtree at `path`, and without `apps`.
 fn below(config: &Value, path: &str) -> Result<Value, FormatError> {
     let keys = Path::parse(path)?;
     let found = keys.keys().iter().try_fold(&config["values"], |value, key| value.get(key));
@@ -136,8 +138,7 @@ fn below(config: &Value, path: &str) -> Result<Value, FormatError> {
     Ok(shown)
 }
 
-/// Writes Helm values. For Helm, a null removes the chart's default, as a null in a configuration means to
-/// do.
+/// Renders Helm values. Nulls are kept: in Helm they remove the chart's default, which is their intended meaning.
 fn helm(shown: &Value, path: Option<&str>) -> Result<String, FormatError> {
     if !shown["values"].is_object() {
         return Err(FormatError::NoMap(path.unwrap_or("values").to_owned()));
@@ -158,7 +159,7 @@ fn helm(shown: &Value, path: Option<&str>) -> Result<String, FormatError> {
     Ok(out)
 }
 
-/// Writes one line of comment. It escapes line ends, because the text behind them would be values.
+/// Formats a single-line YAML comment. Line breaks are escaped, because the text after them would be parsed as values.
 fn comment(text: &str) -> String {
     let escaped =
         text.chars().map(|c| if is_printable(c) { c.to_string() } else { c.escape_default().to_string() });
@@ -209,7 +210,7 @@ fn check_key(key: &str) -> Result<(), FormatError> {
     } else {
         Err(FormatError::Name {
             field: "key",
-            why: format!("{key:?} is no key of a ConfigMap: letters, digits, '-', '_' and '.', at most 253"),
+            why: format!("{key:?} is not a valid ConfigMap key: letters, digits, '-', '_' and '.', at most 253"),
         })
     }
 }

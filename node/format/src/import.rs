@@ -1,11 +1,11 @@
-//! Import of files from other systems: Helm repositories, Hiera hierarchies, Kubernetes nodes, and
-//! spreadsheets of stores and machines.
+//! Converts files from other systems to resources: Helm repository indexes, Hiera hierarchies, Kubernetes nodes, and
+//! CSV tables of sites and machines.
 //!
-//! Every converter is deterministic: an equal input gives equal resources. If an input grows, the old entries
-//! keep their names. So a daily import changes only the changed resources.
+//! Every converter is deterministic, and existing entries keep their resource names when the input grows, so a repeated
+//! import touches only the resources that changed.
 //!
-//! A bad entry is reported and counted, and the rest is imported. An input stands in memory as text, and its
-//! resources are handed over one by one. `.zst` files are decompressed, up to a limit.
+//! An invalid entry is reported and counted, and the rest is still imported. The input is read into memory as text, and
+//! resources are emitted one at a time. `.zst` files are decompressed, up to a size limit.
 
 mod detect;
 mod helm;
@@ -37,14 +37,15 @@ pub use source::open;
 
 /// Maximum size of an input after decompression, in bytes.
 pub const IMPORT_BYTES_MAX: u64 = 256 << 20;
-/// Maximum number of problems that are kept with their text; all are counted.
+/// Maximum number of problems reported in detail. Further ones are only counted.
 pub const PROBLEMS_MAX: usize = 1_000;
 /// Number of bytes at the start of an input that [`detect`] reads.
 pub const HEAD_BYTES: usize = 64 << 10;
-/// Label of the sites for which Hiera needs the same overrides under the same claims. Its value is the first of them.
+/// Label that groups the sites for which a Hiera import needs identical claim-dependent overrides. Its value is the
+/// name of the group's first site.
 pub const LIKE_LABEL: &str = "import.driftless.dev/like";
 
-/// Format of an input.
+/// File format of an import's input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// `index.yaml` of a Helm repository: Apps and Releases.
@@ -53,7 +54,7 @@ pub enum Format {
     KubernetesNodes,
     /// `sn,cpu_milli,memory_mib,gpu,model`: Machines.
     MachineCsv,
-    /// A table with a row for each store: Sites.
+    /// A CSV table with one row per retail store: Sites.
     SiteCsv,
     /// `hiera.yaml` and the data beside it: Profiles, Sites and Overrides.
     Hiera,
@@ -99,13 +100,13 @@ pub struct Options {
     pub prefix: String,
     /// Labels that every site gets.
     pub labels: BTreeMap<String, String>,
-    /// URL of a Helm repository. Relative addresses in its index start from it.
+    /// URL of the Helm repository, against which relative chart URLs in its index are resolved.
     pub repository: Option<String>,
-    /// Region of stores whose row has none.
+    /// Default region for sites whose CSV row has none.
     pub region: Option<String>,
-    /// Column with the region of a store.
+    /// Name of the CSV column that contains the site's region.
     pub region_column: Option<String>,
-    /// Column with the number of a store.
+    /// Name of the CSV column that contains the site's id, such as a store number.
     pub id_column: Option<String>,
     /// Options for a Hiera hierarchy.
     pub hiera: HieraOptions,
@@ -114,9 +115,9 @@ pub struct Options {
 /// Options for a Hiera hierarchy.
 #[derive(Clone, Debug)]
 pub struct HieraOptions {
-    /// A CSV of the nodes: the name, then a column for each variable that becomes a label.
+    /// Path of a CSV file of Puppet nodes: the node name, then one column per variable that becomes a label.
     pub nodes: Option<String>,
-    /// Directory of data, beside the hierarchy. With the default, `data`, each level reads its own relative directory.
+    /// Data directory, relative to `hiera.yaml`. With the default, `data`, each level uses its own relative `datadir`.
     pub data: String,
 }
 
@@ -142,43 +143,45 @@ impl Default for Options {
     }
 }
 
-/// Further options of the converters.
+/// Additional import options: the CSV column mapping and the chart downloader.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Extras {
-    /// What the columns of a table of stores become.
+    /// Mapping from the columns of a site CSV to fields of a `Site`.
     pub mapping: Mapping,
-    /// Finds the digests that a Helm index lacks.
+    /// Callback that computes the chart digests missing from a Helm index.
     pub fetch: Option<Arc<Fetch>>,
 }
 
-/// Takes the name of a release and a URL of its chart. Returns the digest as `sha256:…`, or the reason for a failure.
+/// Callback that downloads a chart, given the release name and chart URL. Returns its digest as `sha256:…`, or an error
+/// message.
 pub type Fetch = dyn Fn(&str, &str) -> Result<String, String> + Send + Sync;
 
-/// Result of an import, and how it read its input.
+/// Full result of an import: its report, plus how the input was interpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Summary {
     /// The counts and the problems.
     pub report: Report,
-    /// What the import guessed or passed over. Users have to see it, and it is no failure.
+    /// Warnings about what the import guessed or skipped. They are not errors, but must be shown to the user.
     pub notes: Vec<String>,
-    /// Each column of a table, and what it became.
+    /// Each CSV column, with the field that it was mapped to.
     pub columns: Vec<(String, String)>,
-    /// Whether a file of Hiera's data could not be read. What it would have become is missing then, and not gone.
+    /// Whether a Hiera data file could not be read. If so, resources missing from the output must not be treated as
+    /// deleted.
     pub is_partial: bool,
 }
 
-/// Result of an import.
+/// Counts of an import's resources and rejected entries, with the reasons for rejection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Format of the input.
     pub format: Format,
-    /// Number of resources handed over, by kind.
+    /// Number of resources emitted, by kind.
     pub imported: BTreeMap<&'static str, usize>,
-    /// Number of entries that equal an earlier one.
+    /// Number of entries skipped as duplicates.
     pub repeated: usize,
-    /// Number of entries that were not imported, or not exactly.
+    /// Number of entries that were rejected or could not be imported exactly.
     pub refused: usize,
     /// The first [`PROBLEMS_MAX`] problems.
     pub problems: Vec<Problem>,
@@ -188,13 +191,13 @@ pub struct Report {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
 pub struct Problem {
-    /// Place of the entry.
+    /// Location of the entry in the input.
     pub at: String,
-    /// Reason, and advice.
+    /// Why the entry was rejected, and how to fix it.
     pub why: String,
 }
 
-/// Reason why an import stopped. No resource was handed over.
+/// Fatal error of an import. No resource has been emitted.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The file cannot be read, or its compression is damaged.
@@ -216,7 +219,7 @@ pub enum ImportError {
     UnknownFormat {
         /// The file as the user named it.
         path: String,
-        /// Signs of a known format that are missing.
+        /// Why detection failed.
         why: &'static str,
         /// The known formats, one per line.
         formats: String,
@@ -231,7 +234,7 @@ pub enum ImportError {
         path: String,
         /// Format that the file was read as.
         what: &'static str,
-        /// Description of the missing part.
+        /// Description of the mismatch.
         why: String,
     },
     /// An option is missing or invalid.
@@ -244,7 +247,7 @@ pub enum ImportError {
     },
 }
 
-/// Imports a file, or standard input for `-`, and hands each resource to `take`.
+/// Imports a file, or standard input for `-`, and passes each resource to `take`.
 pub fn run(
     path: &str,
     format: Option<Format>,
@@ -255,7 +258,7 @@ pub fn run(
     Ok(Input::read(path, format, options, &extras)?.convert(options, &extras, take)?.report)
 }
 
-/// Imports from a reader of decompressed bytes. `name` appears in messages, and tells where Hiera's data is.
+/// Imports from a reader of uncompressed bytes. `name` is used in messages and to locate Hiera's data directory.
 pub fn import(
     name: &str,
     reader: impl Read,
@@ -270,18 +273,18 @@ pub fn import(
         .report)
 }
 
-/// A decoded input whose format is known.
+/// An import's input, decoded to text and with its format determined.
 #[derive(Debug)]
 pub struct Input {
     name: String,
     text: String,
-    /// The note about a guessed encoding.
+    /// A warning for the user if the character encoding had to be guessed.
     guess: Option<String>,
     format: Format,
 }
 
 impl Input {
-    /// Reads a file, or standard input for `-`. Without a format, the content tells it.
+    /// Reads a file, or standard input for `-`. If `format` is `None`, it is detected from the content.
     pub fn read(
         path: &str,
         format: Option<Format>,
@@ -298,7 +301,7 @@ impl Input {
         self.format
     }
 
-    /// Hands each resource to `take`. After an error it has handed over none.
+    /// Converts the input and passes each resource to `take`. On error, no resource has been emitted.
     pub fn convert(
         self,
         options: &Options,
@@ -327,7 +330,7 @@ impl Input {
     }
 }
 
-/// An import in progress.
+/// State of a running import: its options, its report so far, and the callback that receives resources.
 struct Import<'a> {
     name: &'a str,
     options: &'a Options,
@@ -361,7 +364,7 @@ impl Import<'_> {
         }
     }
 
-    /// Checks a name for a resource of this kind, and returns the kind's own error text.
+    /// Validates `name` for a resource of `kind`, returning the validation message on error.
     fn check_name(&self, kind: Kind, name: &str) -> Result<(), String> {
         Document::new(kind, &self.options.namespace, name).map(drop).map_err(|error| error.to_string())
     }
@@ -379,7 +382,7 @@ impl Import<'_> {
         (self.take)(resource);
     }
 
-    /// Counts `entries` as not imported.
+    /// Counts `entries` entries as rejected, and records the location and reason.
     fn refuse(&mut self, entries: usize, at: impl Into<String>, why: impl Into<String>) {
         self.report.refused += entries;
         if self.report.problems.len() < PROBLEMS_MAX {
@@ -393,7 +396,7 @@ impl Import<'_> {
         }
     }
 
-    /// Decodes another file that belongs to the input.
+    /// Decodes an auxiliary input file to text, and adds a note if its encoding was guessed.
     fn decode(&mut self, name: &str, bytes: Vec<u8>) -> Result<String, ImportError> {
         let (text, guess) = decode(name, bytes)?;
         guess.into_iter().for_each(|guess| self.note(format!("{name}: {guess}")));
@@ -410,16 +413,17 @@ fn decode(name: &str, bytes: Vec<u8>) -> Result<(String, Option<String>), Import
     let (text, guess) = crate::text::guess(&bytes).map_err(|NotText { line, column, why }| {
         YamlError::NotText { at: Place { file: name.into(), line, column }, why }
     })?;
-    // A large file must not stand in memory twice.
+    // Reuse the buffer, so that a large file is not in memory twice.
     let mut text = match text {
         Cow::Owned(text) => text,
-        Cow::Borrowed(_) => String::from_utf8(bytes).expect("a text is borrowed only from UTF-8"),
+        Cow::Borrowed(_) => String::from_utf8(bytes).expect("only valid UTF-8 is decoded without copying"),
     };
     tidy(&mut text);
     Ok((text, guess))
 }
 
-/// Removes what surrounds a text: a byte order mark, a code fence of Markdown, and the last character of DOS.
+/// Strips a byte order mark, an enclosing Markdown code fence and a DOS end-of-file marker, and converts CR-only line
+/// endings.
 fn tidy(text: &mut String) {
     text.truncate(text.trim_end_matches('\u{1a}').len());
     text.drain(..text.len() - text.trim_start_matches('\u{feff}').len());
@@ -435,7 +439,7 @@ fn tidy(text: &mut String) {
     }
 }
 
-/// Joins the first items with commas, and counts the others.
+/// Joins up to `shown_max` items with commas, and appends "and N more" for the rest.
 fn some_of<T: AsRef<str>>(items: impl IntoIterator<Item = T>, shown_max: usize) -> String {
     let mut items = items.into_iter();
     let shown: Vec<String> = items.by_ref().take(shown_max).map(|item| item.as_ref().to_owned()).collect();
@@ -456,7 +460,7 @@ fn formats() -> String {
     Format::ALL.iter().map(|(_, name, what)| format!("  {name}: {what}")).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns a scalar as text, because other systems quote only some numbers.
+/// Returns any scalar as a string, because other systems quote numbers inconsistently.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),

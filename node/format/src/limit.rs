@@ -34,7 +34,7 @@ fn read_expecting(mut reader: impl Read, expected_bytes: u64, bytes_max: u64) ->
     bytes.try_reserve_exact(capacity(expected_bytes))?;
     let first = GROWING_BYTES_MAX.max(expected_bytes).min(bytes_max) + 1;
     if reader.by_ref().take(first).read_to_end(&mut bytes)? as u64 == first {
-        // Doubling would hold a large input up to three times, whereas reserved pages cost nothing until they are
+        // Growing by doubling would need up to three times the input's size, whereas reserved pages cost nothing until
         // written. If a resource limit denies the reservation, the buffer grows as usual.
         let rest = bytes_max - (first - 1);
         let _ = bytes.try_reserve_exact(capacity(rest));

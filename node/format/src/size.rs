@@ -1,8 +1,8 @@
-//! Sizes in bytes, as people write and read them.
+//! Parsing and formatting of human-readable byte sizes.
 
 const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
 
-/// Parses a size such as `500MB`, `1.5 GiB` or `20Gi`, in any case. Units with an `i` count by 1,024.
+/// Parses a size such as `500MB`, `1.5 GiB` or `20Gi`, case-insensitively. Units with an `i` are powers of 1,024.
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let (number, unit) =

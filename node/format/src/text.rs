@@ -1,7 +1,7 @@
-//! Decodes the files that people save. Every reader of such a file begins here.
+//! Character decoding for all user-supplied text files.
 //!
-//! UTF-8 and UTF-16 are certain, with or without a byte order mark. Windows-1252 is a guess, so only [`guess`] makes
-//! it, and tells its caller. Any other file is refused with its cause.
+//! UTF-8 and UTF-16 are detected reliably, with or without a byte order mark. Windows-1252 can only be guessed, so only
+//! [`guess`] accepts it, and returns a warning. Any other input is rejected with the reason.
 
 use std::borrow::Cow;
 use std::io;
@@ -11,11 +11,11 @@ use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use crate::limit::{self, FILE_BYTES_MAX};
 
-/// Number of bytes at the start of a file that show UTF-16 without a mark.
+/// Number of leading bytes examined to detect UTF-16 without a byte order mark.
 const SAMPLE_BYTES: usize = 512;
-/// Number of bytes from which the detector of encodings judges.
+/// Number of bytes fed to the encoding detector.
 const DETECTOR_BYTES: usize = 1 << 20;
-/// The first bytes of files that are no text in UTF-8 or UTF-16.
+/// Magic numbers of common files that are not UTF-8 or UTF-16 text, with a description for the error.
 const OTHER_FILES: [(&[u8], &str); 7] = [
     (b"PK\x03\x04", "a workbook or another ZIP archive, not CSV"),
     (b"\xd0\xcf\x11\xe0", "an Excel workbook, not CSV"),
@@ -26,7 +26,7 @@ const OTHER_FILES: [(&[u8], &str); 7] = [
     (b"\0\0\xfe\xff", "UTF-32"),
 ];
 
-/// Reason why bytes are no text. Nothing was taken from them.
+/// Error for input that cannot be decoded as text, with the position of the first problem.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {why}; save the file as UTF-8 text")]
 pub struct NotText {
@@ -56,7 +56,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     })
 }
 
-/// Reads a text of up to [`FILE_BYTES_MAX`] as [`decode`] does, for callers that report errors of input and output.
+/// Reads up to [`FILE_BYTES_MAX`] bytes and decodes them like [`decode`], reporting all failures as I/O errors.
 pub fn read(reader: impl io::Read) -> io::Result<String> {
     let bytes = limit::read(reader, FILE_BYTES_MAX)?;
     decode(&bytes).map(Cow::into_owned).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -67,9 +67,9 @@ pub fn read_file(path: impl AsRef<std::path::Path>) -> io::Result<String> {
     read(std::fs::File::open(path)?)
 }
 
-/// Decodes as [`decode`] does, or else as Windows-1252 if the bytes look like it.
+/// Decodes like [`decode`], falling back to Windows-1252 if that is plausible.
 ///
-/// With a guess it returns a sentence for the user, which shows a word as it was read.
+/// After a fallback, also returns a warning for the user that quotes a non-ASCII word as it was decoded.
 pub fn guess(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<String>), NotText> {
     let error = match decode(bytes) {
         Ok(text) => return Ok((text, None)),
@@ -78,7 +78,7 @@ pub fn guess(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<String>), NotText> {
     if bytes.contains(&0) || OTHER_FILES.iter().any(|(start, _)| bytes.starts_with(start)) {
         return Err(error);
     }
-    // Rows that two programs wrote have two encodings.
+    // Reject mixed encodings, which occur when different programs wrote different rows.
     let is_utf8 = |line: &[u8]| !line.is_ascii() && std::str::from_utf8(line).is_ok();
     if bytes.split(|byte| matches!(byte, b'\n' | b'\r')).any(is_utf8)
         || bytes.starts_with("\u{feff}".as_bytes())
@@ -100,7 +100,7 @@ pub fn guess(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<String>), NotText> {
     ))
 }
 
-/// Decodes the start of a file, whose last character may be cut off. Other bytes become replacement characters.
+/// Lossily decodes a prefix of a file, whose last character may be truncated. Invalid bytes become U+FFFD.
 pub fn head(bytes: &[u8]) -> Cow<'_, str> {
     utf16(bytes).unwrap_or(encoding_rs::UTF_8).decode_with_bom_removal(bytes).0
 }
@@ -112,7 +112,7 @@ impl NotText {
     }
 }
 
-/// Recognises UTF-16 by its mark, or by the zero in each ASCII character.
+/// Detects UTF-16 by its byte order mark, or by the zero byte in each ASCII character.
 fn utf16(bytes: &[u8]) -> Option<&'static Encoding> {
     let pairs = || bytes[..bytes.len().min(SAMPLE_BYTES)].chunks_exact(2);
     let is_zero =
@@ -126,9 +126,10 @@ fn utf16(bytes: &[u8]) -> Option<&'static Encoding> {
     }
 }
 
-/// Returns whether Windows-1252 gives a likely text.
+/// Returns whether `text`, which is `bytes` decoded as Windows-1252, is plausible.
 ///
-/// The detector knows neither the code pages of DOS nor those of old Macs. Their letters read as signs within words.
+/// The detector does not know DOS or classic Mac code pages. Their letters decode as symbols inside words, which is
+/// checked separately.
 fn is_western(bytes: &[u8], text: &str) -> bool {
     let first = bytes.iter().position(|byte| !byte.is_ascii()).unwrap_or(0);
     let sample = &bytes[first.saturating_sub(64)..bytes.len().min(first + DETECTOR_BYTES)];

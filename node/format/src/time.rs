@@ -11,10 +11,10 @@ pub fn rfc3339(time_ms: u64) -> String {
     }
 }
 
-/// Parses an RFC 3339 text to milliseconds since 1970.
+/// Parses an RFC 3339 timestamp to Unix milliseconds.
 ///
-/// It also reads other forms of ISO 8601, such as `2027-01-01T00+02`. Resources may hold such times, although the API
-/// takes no new ones.
+/// Also accepts other ISO 8601 forms such as `2027-01-01T00+02`, which stored resources may contain although the API
+/// rejects them in new writes.
 pub fn parse_rfc3339(text: &str) -> Option<u64> {
     u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok()
 }
@@ -31,8 +31,7 @@ pub fn exact_duration(milliseconds: u64) -> String {
     format!("{}{unit}", milliseconds / length)
 }
 
-/// Formats a duration for people, with at most two units, as kubectl prints ages: `45s`, `3m10s`, `5h`,
-/// `2d3h`.
+/// Formats a duration with at most two units, as kubectl prints ages: `45s`, `3m10s`, `5h`, `2d3h`.
 pub fn human_duration(milliseconds: u64) -> String {
     let seconds = milliseconds / 1_000;
     let minutes = seconds / 60;

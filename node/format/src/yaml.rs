@@ -1,13 +1,12 @@
-//! Manifests: reads YAML and JSON to values, and writes them back.
+//! Parses YAML and JSON manifests to JSON values, and prints values as YAML.
 //!
-//! The reader is stricter than YAML on purpose, because programs disagree about some scalars. `country: no`
-//! is the text "no" in YAML 1.2 and `false` in kubectl. `mode: 0640` is 640 in one and 416 in the other. The
-//! reader refuses such a scalar, and shows its place and a quoted form.
+//! The parser is deliberately stricter than YAML, because implementations disagree about some scalars. `country: no` is
+//! the string "no" in YAML 1.2 but `false` in kubectl, and `mode: 0640` is 640 in one and 416 in the other. Such a
+//! scalar is rejected with its position and a suggested quoted form.
 //!
-//! Limits apply while reading, so that a few hundred bytes of aliases cannot become gigabytes.
+//! Limits are enforced during parsing, so that a few hundred bytes of aliases cannot expand to gigabytes.
 //!
-//! [`Mode::Lenient`] is for imported files of other systems. It keeps an ambiguous scalar as the text that
-//! was written.
+//! [`Mode::Lenient`] is for files imported from other systems. It keeps an ambiguous scalar as a string.
 
 mod emit;
 mod inputs;
@@ -31,16 +30,16 @@ pub(crate) use ruby::UNKEPT;
 pub const INPUT_BYTES_MAX: usize = 32 << 20;
 /// Maximum depth of nested mappings and sequences.
 pub const DEPTH_MAX: usize = 64;
-/// Maximum number of nodes that one input may write out.
+/// Maximum number of YAML nodes written literally in one input, excluding alias expansion.
 pub const NODES_MAX: usize = 4_000_000;
-/// Maximum number of documents in one input, together with the entries of a long list that is read one by one.
+/// Maximum number of documents plus streamed list entries in one input.
 pub const ENTRIES_MAX: usize = 500_000;
 /// Maximum number of nodes that all aliases of one input may add.
 pub const ALIAS_NODES_MAX: usize = 100_000;
 /// Maximum number of bytes of text that all aliases of one input may add.
 pub const ALIAS_BYTES_MAX: usize = INPUT_BYTES_MAX;
 
-/// One document of an input, and its place.
+/// One parsed YAML or JSON document, with its source location.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParsedDocument {
     /// Content of the document.
@@ -51,19 +50,19 @@ pub struct ParsedDocument {
     pub line: usize,
 }
 
-/// Origin of the file, which sets the strictness.
+/// How strictly ambiguous YAML scalars are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A manifest for Driftless. Scalars that readers disagree about are refused.
+    /// For Driftless manifests: scalars on which YAML parsers disagree are rejected.
     Strict,
-    /// A file of another system. Scalars that are not plainly null, boolean or integer stay text.
+    /// For files from other systems: every scalar other than a plain null, boolean or integer is a string.
     Lenient,
 }
 
-/// Reason why an input could not be read. Nothing was taken from it.
+/// Error from parsing YAML or JSON input.
 #[derive(Debug, thiserror::Error)]
 pub enum YamlError {
-    /// The text is neither YAML nor JSON. Nothing was taken from the file.
+    /// The input is neither valid YAML nor valid JSON.
     #[error("{at}: not valid YAML: {detail}")]
     Syntax {
         /// File, line and column.
@@ -71,7 +70,7 @@ pub enum YamlError {
         /// Message of the parser.
         detail: String,
     },
-    /// The text is not JSON. Nothing was taken from the file.
+    /// The input is not valid JSON.
     #[error("{at}: not valid JSON: {detail}")]
     Json {
         /// File, line and column.
@@ -79,21 +78,21 @@ pub enum YamlError {
         /// Message of the parser.
         detail: String,
     },
-    /// Readers disagree about the scalar. Nothing was taken from the file.
+    /// YAML parsers disagree about the meaning of an unquoted scalar.
     #[error("{at}: {text} is read {readings}; write {quoted} for the text{or_else}")]
     Ambiguous {
         /// File, line and column.
         at: Place,
         /// Scalar as written.
         text: String,
-        /// Difference between the readers.
+        /// How the parsers' interpretations differ.
         readings: &'static str,
         /// Quoted form of the scalar.
         quoted: String,
         /// Alternative to the quoted form.
         or_else: &'static str,
     },
-    /// A mapping has a duplicate key. Nothing was taken from the file.
+    /// A mapping has a duplicate key.
     #[error("{at}: the key {key:?} stands twice in one mapping; remove one of them")]
     DuplicateKey {
         /// File, line and column.
@@ -101,17 +100,17 @@ pub enum YamlError {
         /// Name of the key.
         key: String,
     },
-    /// A key is not a string. Nothing was taken from the file.
+    /// A mapping key is not a string.
     #[error("{at}: a key must be a string, this one is {found}; {hint}")]
     KeyNotString {
         /// File, line and column.
         at: Place,
         /// Type of the key.
         found: &'static str,
-        /// Correct form.
+        /// Suggested fix.
         hint: String,
     },
-    /// The number cannot be represented. Nothing was taken from the file.
+    /// A number cannot be represented in JSON.
     #[error("{at}: the number {text} {why}; quote it to keep it as text")]
     Number {
         /// File, line and column.
@@ -121,7 +120,7 @@ pub enum YamlError {
         /// Reason why it cannot be represented.
         why: &'static str,
     },
-    /// The tag is not in the core schema, or does not fit its node. Nothing was taken from the file.
+    /// A tag is not in the YAML core schema, or does not match its node.
     #[error("{at}: the tag {tag} {why}; remove it")]
     Tag {
         /// File, line and column.
@@ -131,15 +130,15 @@ pub enum YamlError {
         /// Reason for the refusal.
         why: &'static str,
     },
-    /// The alias or merge key cannot be resolved. Nothing was taken from the file.
+    /// An alias or merge key cannot be resolved.
     #[error("{at}: {why}")]
     Alias {
         /// File, line and column.
         at: Place,
-        /// Description of the problem, and a correct form.
+        /// Description of the problem, with a suggested fix.
         why: &'static str,
     },
-    /// The input exceeds a limit. Nothing was taken from the file.
+    /// The input exceeds a size or complexity limit.
     #[error("{at}: more than {max} {what}; split the input")]
     TooMuch {
         /// File, line and column.
@@ -149,7 +148,7 @@ pub enum YamlError {
         /// Value of the limit.
         max: usize,
     },
-    /// The bytes are not text. Nothing was taken from the file.
+    /// The input cannot be decoded as text.
     #[error("{at}: {why}; save the file as UTF-8 text")]
     NotText {
         /// File, line and column.
@@ -159,7 +158,7 @@ pub enum YamlError {
     },
 }
 
-/// A place in an input, printed as `file:line:column`.
+/// A position in an input file, displayed as `file:line:column`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}:{line}:{column}")]
 pub struct Place {
@@ -178,10 +177,10 @@ pub fn parse(file: &str, bytes: &[u8]) -> Result<Vec<ParsedDocument>, YamlError>
     Ok(documents)
 }
 
-/// Reads an input and hands each document to `take` as soon as it is complete. One document is in memory at a
+/// Parses an input and passes each document to `take` as soon as it is complete, so that only one is in memory at a
 /// time.
 ///
-/// Documents that were handed over before an error stay handed over.
+/// On error, earlier documents have already been passed to `take`.
 pub fn each_document(
     file: &str,
     bytes: &[u8],
@@ -210,35 +209,37 @@ pub(crate) fn parse_as(file: &str, bytes: &[u8], dialect: Dialect) -> Result<Vec
     Ok(documents)
 }
 
-/// The rules for scalars and keys.
+/// Rules for interpreting unquoted scalars and keys, which differ between YAML implementations.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
     Of(Mode),
-    /// As [`Mode::Strict`], for the output of a program. There `1.50` and `1e3` are numbers.
+    /// Like [`YamlStrictness::Strict`], but for machine-generated output, in which `1.50` and `1e3` are numbers.
     Printed,
     Kubectl,
-    /// As Puppet reads its data.
+    /// The rules of Ruby's Psych parser, with which Puppet reads its data.
     Ruby,
 }
 
-/// Takes documents, and may take their parts early. So a long list never stands in memory.
+/// Receiver of parsed documents. It can also consume subtrees ("parts") as they are parsed, so that a long list is
+/// never in memory as a whole.
 pub(crate) trait Sink {
-    /// Returns the number of keys above a part; 0 for no parts.
+    /// Returns the nesting depth at which subtrees are offered to `part`, or 0 to receive only whole documents.
     fn depth(&self) -> usize;
 
-    /// Takes a complete part, or gives it back to stay in its document. An element of a list has the empty key.
+    /// Consumes the complete subtree at the path `keys`, or returns it to leave it in its document. A list element's
+    /// key is empty.
     ///
-    /// A part within an anchor or an alias stays in its document unasked.
+    /// Subtrees inside an anchor or alias are not offered, and stay in their document.
     fn part(&mut self, keys: &[&str], value: Value) -> Option<Value>;
 
-    /// Takes a complete document.
+    /// Receives a complete document, without the subtrees that `part` consumed.
     fn document(&mut self, document: ParsedDocument);
 }
 
-/// Takes whole documents.
+/// A sink that passes whole documents to a callback.
 struct Whole<'a>(&'a mut dyn FnMut(ParsedDocument));
 
-/// Drops all parts at a depth.
+/// A sink that discards everything, consuming subtrees at the given depth to bound memory.
 struct Discard(usize);
 
 impl Sink for Whole<'_> {
@@ -280,7 +281,8 @@ pub(crate) fn read(file: &str, text: &str, dialect: Dialect, sink: &mut dyn Sink
     {
         return tree::each_document(file, text, dialect, sink);
     }
-    // A flow mapping `{a: b}` is YAML but not JSON. The YAML reader may only try again if the sink got nothing yet.
+    // A flow mapping such as `{a: b}` is YAML but not JSON. Falling back to the YAML parser is only safe if the sink
+    // has received nothing yet.
     let read = match sink.depth() {
         depth if depth > 0 && !json::begins(text) => {
             json::each_document(file, text, dialect, &mut Discard(depth))
@@ -308,12 +310,12 @@ fn text_of<'a>(file: &str, bytes: &'a [u8], mode: Mode) -> Result<Cow<'a, str>, 
         .map_err(|error| YamlError::NotText { at: at(error.line, error.column), why: error.why })
 }
 
-/// Returns the place right behind `before`, which must be valid UTF-8.
+/// Returns the source location that follows `before`, a valid UTF-8 prefix of the file.
 fn place_of(file: &str, before: &[u8]) -> Place {
     place_behind(Place { file: file.into(), line: 1, column: 1 }, before)
 }
 
-/// Returns the place right behind `text`, which starts at `start` and must be valid UTF-8.
+/// Returns the source location reached by advancing from `start` over `text`, which must be valid UTF-8.
 fn place_behind(start: Place, text: &[u8]) -> Place {
     let characters = |text: &[u8]| String::from_utf8_lossy(text).chars().count();
     let lines = text.iter().filter(|byte| **byte == b'\n').count();

@@ -16,7 +16,7 @@ pub fn is_gzip(stream: impl Read) -> io::Result<bool> {
     Ok(first == MAGIC)
 }
 
-/// The content of concatenated gzip members. As in gunzip, padding after the last member is ignored.
+/// Streaming decompressor for concatenated gzip members. As in gunzip, padding after the last member is ignored.
 pub(super) struct Gunzip<R> {
     /// `None` after the last member.
     member: Option<GzDecoder<R>>,
@@ -28,7 +28,8 @@ impl<R: BufRead> Gunzip<R> {
         Self { member: Some(GzDecoder::new(compressed)), position: 0 }
     }
 
-    /// Reads to the end, which verifies the checksums, or to just beyond `bytes_max`. Returns all bytes read so far.
+    /// Discards input up to the end of the stream, which verifies the checksums, or until `bytes_max` is exceeded.
+    /// Returns the total number of bytes decompressed.
     pub(super) fn drain(&mut self, bytes_max: u64) -> io::Result<u64> {
         self.skip((bytes_max + 1).saturating_sub(self.position))?;
         Ok(self.position)

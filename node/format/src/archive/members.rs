@@ -19,7 +19,7 @@ const MAGIC_OFFSET: usize = 257;
 
 /// A stream that can skip bytes.
 pub(super) trait Source: Read {
-    /// Skips up to `bytes`, and returns how many there were.
+    /// Skips up to `bytes` bytes and returns the number actually skipped.
     fn skip(&mut self, bytes: u64) -> io::Result<u64>;
 }
 
@@ -97,7 +97,8 @@ impl Member {
     }
 }
 
-/// Explains an error of the `tar` crate, which may quote bytes of the archive. Errors of the stream pass through.
+/// Wraps an error of the `tar` crate, escaping and truncating it because it may quote archive bytes. I/O errors of the
+/// underlying stream pass through.
 fn damaged(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::Other => {
@@ -108,7 +109,7 @@ fn damaged(error: io::Error) -> io::Error {
     }
 }
 
-/// A stream whose reads draw on a budget, and whose forward seeks do not.
+/// A reader that limits the number of bytes read. Forward seeks do not count against the budget.
 struct Metered<'a> {
     /// The part of the first block that is still unread.
     first: &'a [u8],

@@ -1,4 +1,4 @@
-//! A configuration as `KEY=value` lines, for shells and for `EnvironmentFile=` of systemd.
+//! Renders a configuration as `KEY=value` lines, for shells and for systemd's `EnvironmentFile=`.
 //!
 //! | source | name |
 //! | --- | --- |
@@ -6,20 +6,20 @@
 //! | the value at `pos.replicas` | `CONFIG_POS_REPLICAS` |
 //! | version, digest and channel of the app `pos` | `APP_POS_VERSION`, `APP_POS_DIGEST`, `APP_POS_CHANNEL` |
 //!
-//! Names are in capitals. Every character that is neither an ASCII letter nor a digit becomes `_`. The prefix
-//! keeps a path such as `path` from replacing a shell's own variables.
+//! Names are upper case, and every character other than an ASCII letter or digit becomes `_`. The prefix stops a key
+//! such as `path` from overwriting a shell's own variables.
 //!
-//! Texts are written as they are, numbers and booleans as in JSON, null as an empty text. A list or an empty
-//! map becomes one value, its JSON.
+//! Strings are written verbatim, numbers and booleans as in JSON, and null as an empty string. A list or an empty map
+//! is written as one JSON value.
 //!
-//! A shell and systemd read equal values. Both support double quotes, with a backslash before `"`, `\`, `$`
-//! and the backtick. Single quotes do not work, because systemd cannot put an apostrophe between them.
+//! Values are double-quoted where needed, with a backslash before `"`, `\`, `$` and the backtick, which shells and
+//! systemd read identically. Single quotes would not work, because systemd cannot escape an apostrophe inside them.
 //!
-//! A comment replaces each entry that cannot be written:
+//! An entry that cannot be represented is replaced by a comment:
 //!
-//! - two paths that map to one name
-//! - a text with a NUL, which no environment can hold
-//! - a text with one of Unicode's non-characters, for which systemd refuses the whole file
+//! - two paths that map to the same name
+//! - a string with a NUL, which an environment variable cannot contain
+//! - a string with a Unicode noncharacter, for which systemd rejects the whole file
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ fn can_be_read(c: char) -> bool {
     c != '\0' && !(0xfdd0..=0xfdef).contains(&code) && code & 0xfffe != 0xfffe
 }
 
-/// Quotes a text so that a shell and systemd read it back unchanged.
+/// Quotes a string so that a shell and systemd both read it back unchanged.
 fn quoted(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:,@%+".contains(c);
     if text.chars().all(plain) {
@@ -177,7 +177,7 @@ mod tests {
             let length = random.below(12);
             texts.push((0..length).filter_map(|_| random.pick(&characters)).collect());
         }
-        // One call of a shell can take this many.
+        // Limit the number of values per shell invocation.
         for texts in texts.chunks(500) {
             let values: Map<String, Value> =
                 texts.iter().enumerate().map(|(at, text)| (format!("t{at}"), json!(text))).collect();

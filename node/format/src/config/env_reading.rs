@@ -1,4 +1,4 @@
-//! Reads `config.env` back, to find the values that a person changed.
+//! Parses a `config.env` file back into a configuration, to detect manual edits.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use super::env::{to_env, variable_name};
 /// Variables by name.
 type Variables = BTreeMap<String, String>;
 
-/// Returns the configuration with the values that these lines give it.
+/// Returns `config` with the values assigned in `lines`, the content of a `config.env` file.
 ///
-/// Only the configuration tells the path and the type of a variable. So the result is `None` if the lines have
-/// further variables, or anything but assignments and comments.
+/// A variable's path and type can only be recovered from `config`. Returns `None` if `lines` cannot be parsed, or if it
+/// has the hash of `config` but contains variables that `config` does not produce.
 pub fn read_env_back(config: &Value, lines: &str) -> Option<Value> {
     let written = variables(&to_env(config))?;
     let found = variables(lines)?;

@@ -1,9 +1,9 @@
-//! Tells the format of an input from its content. Names, comments and titles do not count.
+//! Detects an input's format from its content. File names, comments and title lines are ignored.
 
 use super::table::{Table, has_column};
 use super::{Format, ImportError, Mapping, Options, formats, machines, some_of};
 
-/// Most characters that are searched for a sign of YAML or JSON.
+/// Maximum number of bytes examined to detect the format.
 const SEARCHED_BYTES: usize = 1 << 20;
 
 /// Detects the format of an input from its first decompressed bytes. `path` appears only in messages.
@@ -53,7 +53,8 @@ pub(super) fn of_text(
     })
 }
 
-/// Returns the format that a key with its value shows.
+/// Returns the format that a `key: value` fragment indicates, if any, or an error if it belongs to a Driftless
+/// manifest.
 fn sign(entry: &str) -> Option<Result<Format, &'static str>> {
     let is_around = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '-');
     let (key, value) = entry.trim_start_matches(':').split_once(':')?;

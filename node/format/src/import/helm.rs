@@ -16,25 +16,26 @@ use crate::yaml::{self, Dialect, Mode, ParsedDocument, Sink};
 const CHART_MEDIA_TYPE: &str = "application/vnd.cncf.helm.chart.content.v1.tar+gzip";
 const HELM_INDEX: &str = "index of a Helm repository";
 
-/// One entry of the index, checked.
+/// A validated chart version from a Helm repository index.
 struct Release {
     version: Version,
     text: String,
-    /// Empty if the index has none.
+    /// The chart's digest as `sha256:…`, or empty if the index has none.
     digest: String,
     created: Option<Timestamp>,
     deprecated: bool,
     description: Option<String>,
     urls: Vec<String>,
-    /// Further fields of the spec.
+    /// Additional fields that are copied to the `Release` spec.
     kept: Vec<(&'static str, String)>,
 }
 
-/// The entries of an index, by chart. Each is reduced as it is read, because most of an index is of no use here.
+/// Streaming collector for a Helm index. Each entry is reduced to the needed fields as it is parsed, because most of an
+/// index is unused.
 struct Index<'i, 'a> {
     import: &'i Import<'a>,
     charts: BTreeMap<String, Vec<Result<Release, Problem>>>,
-    /// Why the input is no index.
+    /// Reason why the input is not a Helm index, if any.
     fault: Option<&'static str>,
     is_empty: bool,
 }
@@ -64,7 +65,7 @@ impl Sink for Index<'_, '_> {
                 Value::Null => {}
                 _ => entries.push(Err(Problem {
                     at: format!("chart {chart}"),
-                    why: "its versions are no list".to_owned(),
+                    why: "its versions are not a list".to_owned(),
                 })),
             }
         }
@@ -90,8 +91,8 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: Vec<Result<Relea
         import.refuse(count, format!("chart {chart}"), format!("{why}; {count} versions not imported"));
         return;
     }
-    // A version is one Release for ever. Of several publications the earliest one counts, in any order of the
-    // input.
+    // A `Release` is immutable. If a version was published more than once, the earliest publication wins, regardless of
+    // input order.
     let mut releases: BTreeMap<String, Release> = BTreeMap::new();
     for entry in versions {
         let release = match entry.and_then(|release| with_digest(import, chart, release)) {
@@ -118,7 +119,7 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: Vec<Result<Relea
         }
         releases.insert(first.text.clone(), first);
     }
-    // Releases come before the App, whose channels name them.
+    // Emit the Releases before the App, whose channels refer to them.
     for release in releases.values() {
         let name = release_name(chart, release);
         let artifact = |url| json!({"mediaType": CHART_MEDIA_TYPE, "digest": release.digest, "url": url});
@@ -139,8 +140,8 @@ fn chart_to_app(import: &mut Import<'_>, chart: &str, versions: Vec<Result<Relea
     }
 }
 
-/// Writes the App with the channels for a new app: `stable` is the newest version that is no prerelease, `beta` the
-/// newest of all.
+/// Emits the chart's `App` with its initial channels: `stable` is the newest version that is not a prerelease, and
+/// `beta` the newest overall.
 fn emit_app(import: &mut Import<'_>, chart: &str, releases: &BTreeMap<String, Release>) {
     // Versions that differ only in build metadata are ordered by their text.
     let newest = |of: &dyn Fn(&Release) -> bool| {
@@ -186,7 +187,7 @@ fn read(import: &Import<'_>, chart: &str, entry: &Value) -> Result<Release, Prob
     });
     let created = created.transpose()?;
     let urls = entry["urls"].as_array().into_iter().flatten().map(|url| {
-        let url = text(url).filter(|url| !url.is_empty()).ok_or("one of its urls is not a text")?;
+        let url = text(url).filter(|url| !url.is_empty()).ok_or("one of its urls is not a string")?;
         url::resolve(import.options.repository.as_deref(), &url)
     });
     let urls: Vec<String> = urls.collect::<Result<_, _>>().map_err(fail)?;
@@ -216,7 +217,7 @@ fn read(import: &Import<'_>, chart: &str, entry: &Value) -> Result<Release, Prob
     Ok(release)
 }
 
-/// Gives a release the digest of the first URL that answers, if the index has none.
+/// Fills in a digest that the index lacks, by downloading the chart from the first URL that works.
 fn with_digest(import: &Import<'_>, chart: &str, release: Release) -> Result<Release, Problem> {
     if !release.digest.is_empty() {
         return Ok(release);
@@ -238,7 +239,7 @@ fn release_name(chart: &str, release: &Release) -> String {
     format!("{chart}.{}", release_suffix(&release.version, &release.text))
 }
 
-/// Sort key of publications. Those without a time come last, and the digest breaks ties.
+/// Returns the key that orders publications of one version: by creation time, missing times last, then by digest.
 fn published(release: &Release) -> (bool, Option<Timestamp>, &str) {
     (release.created.is_none(), release.created, &release.digest)
 }

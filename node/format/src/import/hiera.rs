@@ -1,20 +1,22 @@
-//! Converts a Hiera hierarchy to Profiles, Sites and Overrides, so that each node's site gets what Puppet gives it.
+//! Converts a Hiera hierarchy to Profiles, Sites and Overrides, such that each Puppet node's site resolves to the
+//! values that Puppet would give it.
 //!
-//! A data file becomes a Profile. The variables in its path form the selector, and its level sets the priority.
-//! Columns of the table of nodes become labels. Other variables of paths become claims that sites report.
+//! Each data file becomes a Profile, whose selector comes from the variables in the file's path and whose priority
+//! comes from its hierarchy level. Columns of the node table become site labels. Other path variables become claims,
+//! which sites report about themselves.
 //!
-//! Profiles cannot say all that Hiera can. So the import looks each key up as Puppet does, for each node, and compares
-//! the result with what the profiles come to. The difference goes into the site's Override. So does the data of a single
-//! node. A difference that depends on claims goes into Overrides that select by them.
+//! Profiles cannot express everything that Hiera can. The import therefore looks up every key for every node as Puppet
+//! would, and compares the result with the merged profiles. The difference, and any node-specific data, goes into the
+//! site's Override. A difference that depends on claims goes into Overrides that select on those claims.
 //!
 //! | module | owns |
 //! | --- | --- |
-//! | `levels`, `template` | `hiera.yaml`, and the file names that its paths match |
-//! | `nodes` | the table of nodes |
-//! | `layers` | the data files, and the nodes that read each |
-//! | `lookup`, `merge` | Puppet's rules |
-//! | `values` | the form of values in a layer of Driftless |
-//! | `resources` | what the import hands over |
+//! | `levels`, `template` | `hiera.yaml`, and matching file names against its paths |
+//! | `nodes` | the node table |
+//! | `layers` | the data files, and the nodes to which each applies |
+//! | `lookup`, `merge` | Puppet's lookup and merge semantics |
+//! | `values` | conversion of values to the form of a Driftless layer |
+//! | `resources` | the emitted resources |
 
 mod layers;
 mod levels;
@@ -27,7 +29,7 @@ mod values;
 
 use super::{Import, ImportError};
 
-/// Reads the hierarchy, the data beside it, and the table of nodes.
+/// Imports the hierarchy in `text`, together with its data files and the node table.
 pub(super) fn import(import: &mut Import<'_>, text: &str) -> Result<(), ImportError> {
     let levels = levels::read(import, text)?;
     let nodes = nodes::Nodes::read(import, &levels)?;

@@ -1,28 +1,28 @@
-//! Converts people's texts to names and label values, and keeps different texts apart.
+//! Converts free-form strings to names and label values, keeping distinct strings distinct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::schema::names::LABEL_BYTES_MAX;
 use unicode_normalization::UnicodeNormalization as _;
 
-/// Number of hexadecimal digits that tell texts with one label apart.
+/// Number of hex digits in the hash suffix that disambiguates colliding label values.
 const MARK_DIGITS: usize = 6;
 
-/// Writes a text in small Latin letters and digits, with a dash between words: `Köln Süd` becomes `koln-sud`.
+/// Transliterates a string to a lower-case ASCII slug: `Köln Süd` becomes `koln-sud`.
 pub(super) fn latin(text: &str) -> String {
     let plain = deunicode::deunicode_with_tofu_cow(text, " ").to_ascii_lowercase();
     let words = plain.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join("-")
 }
 
-/// Returns a label value that no other text gets: its Latin form, and a part of its hash.
+/// Returns a unique label value for `text`: its slug plus a hash suffix.
 pub(super) fn marked(text: &str) -> String {
     let hash = blake3::hash(text.as_bytes()).to_hex();
     let start = cut(latin(text), LABEL_BYTES_MAX - MARK_DIGITS - 1);
     format!("{start}-{}", &hash[..MARK_DIGITS]).trim_start_matches('-').to_owned()
 }
 
-/// The texts of one label in a table.
+/// All values of one label in a table, grouped by slug to detect collisions.
 #[derive(Default)]
 pub(super) struct Labels(BTreeMap<String, BTreeSet<String>>);
 
@@ -31,14 +31,15 @@ impl Labels {
         self.0.entry(plain(text)).or_default().insert(folded(text));
     }
 
-    /// Returns the value for a text. Of several texts with one Latin form, only that form itself goes unmarked.
+    /// Returns the label value for `text`. If several strings share a slug, all but the one that equals the slug get a
+    /// hash suffix.
     pub(super) fn value(&self, text: &str) -> String {
         let (plain, folded) = (plain(text), folded(text));
         let is_shared = plain.is_empty() || self.0.get(&plain).is_some_and(|texts| texts.len() > 1);
         if is_shared && folded != plain { marked(&folded) } else { plain }
     }
 
-    /// Describes each group of texts that would have shared a value.
+    /// Describes each group of strings that share a slug, and the value that each gets.
     pub(super) fn collisions(&self) -> impl Iterator<Item = String> {
         self.0.values().filter(|texts| texts.len() > 1).map(|texts| {
             super::some_of(texts.iter().map(|text| format!("\"{text}\" is {}", self.value(text))), 5)
@@ -55,7 +56,8 @@ fn cut(mut latin: String, bytes_max: usize) -> String {
     latin.trim_end_matches('-').to_owned()
 }
 
-/// Removes the differences that make no other name: letter case, spaces and punctuation. `A+` and `-5` keep their signs.
+/// Normalises letter case, spaces and punctuation, so that spellings of one name compare equal. `A+` and `-5` keep
+/// their signs.
 fn folded(text: &str) -> String {
     let is_between = |c: char| c.is_whitespace() || ".,'’´`\"-–—_/()".contains(c);
     let text = text.nfkc().collect::<String>().to_lowercase();

@@ -33,26 +33,27 @@ pub(super) fn import_nodes(import: &mut Import<'_>, text: String) -> Result<(), 
         if !matches!(kind.as_str(), "Node" | "") {
             import.refuse(1, at, format!("only Nodes become Machines, found {kind:?}"));
         } else if let Some(name) = machine_name(import, &at, &name, &mut seen) {
-            let body: Vec<(&str, Value)> = serde_json::from_str(&body).expect("a node is kept as JSON");
+            let body: Vec<(&str, Value)> = serde_json::from_str(&body).expect("the body was serialised as JSON");
             import.emit(Kind::Machine, &name, Map::new(), body);
         }
     }
     Ok(())
 }
 
-/// The nodes of an input. kubectl prints the kind of a list behind its items, so these wait for its end.
+/// Collects the Kubernetes Nodes of an input. List items are buffered, because kubectl prints a list's `kind` after its
+/// `items`.
 #[derive(Default)]
 struct Nodes {
     whole: Vec<Node>,
     items: Vec<Node>,
 }
 
-/// What a Machine needs of a Node.
+/// The fields of a Kubernetes Node that are needed to create a Machine.
 struct Node {
     at: String,
     kind: String,
     name: String,
-    /// Spec and status as JSON, which takes a tenth of the memory of a tree.
+    /// The Machine's spec and status as JSON text, which takes a tenth of the memory of a parsed tree.
     body: String,
 }
 
@@ -150,7 +151,7 @@ fn readiness(conditions: &[Value]) -> Value {
     json!({"ready": ready, "conditions": kept})
 }
 
-/// Returns quantities and labels as text, also those written without quotes.
+/// Converts the values of a map of quantities or labels to strings, including unquoted numbers.
 fn texts(map: &Value) -> Option<Value> {
     let map = map.as_object()?;
     Some(Value::Object(
@@ -225,7 +226,7 @@ fn cores(milli: u64) -> String {
     if milli.is_multiple_of(1_000) { (milli / 1_000).to_string() } else { format!("{milli}m") }
 }
 
-/// Returns `<site>.<node>`, or reports a name that came before.
+/// Returns the Machine name `<site>.<node>`, or reports a problem and returns `None` if it is invalid or a duplicate.
 fn machine_name(
     import: &mut Import<'_>,
     at: &str,

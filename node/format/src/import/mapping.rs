@@ -1,6 +1,7 @@
-//! The mapping of a table of stores: which column becomes what, and how places become regions.
+//! Column mapping for site CSV imports: which column becomes which field, and how addresses map to regions.
 //!
-//! The code knows no column and no country. `mapping.yaml` has the defaults, and a user's file is laid over them.
+//! No column names or countries are hard-coded. The defaults are in `mapping.yaml`, and a user's file is merged over
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use crate::yaml::{Dialect, Mode, parse_as};
 /// The default mapping as YAML, with comments that explain each part.
 pub const DEFAULT_MAPPING: &str = include_str!("mapping.yaml");
 
-/// What the columns of a table of stores become. [`DEFAULT_MAPPING`] explains the parts.
+/// Mapping from the columns of a site CSV to names, regions, labels and annotations. [`DEFAULT_MAPPING`] documents the
+/// fields.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mapping {
@@ -40,7 +42,7 @@ pub struct Mapping {
     pub(super) countries: BTreeMap<String, Country>,
 }
 
-/// A column that the table must have, or some that it may have.
+/// The source of a field: one required column, or a list of optional candidates.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, expecting = "expected the name of a column, or a list of names")]
 pub(super) enum Columns {
@@ -48,19 +50,19 @@ pub(super) enum Columns {
     Any(Vec<String>),
 }
 
-/// How the stores of one country get their regions.
+/// Rules that assign regions to the sites of one country.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub(super) struct Country {
     pub(super) region: Option<String>,
-    /// By region, the codes of states with their names.
+    /// State names by state code, grouped by region.
     pub(super) states: BTreeMap<String, BTreeMap<String, String>>,
     pub(super) shared_states: Vec<String>,
     pub(super) postal_code: Option<String>,
 }
 
 impl Mapping {
-    /// Reads a file, and lays it over the defaults as a merge patch. So `null` removes a default.
+    /// Reads a mapping file and applies it to the defaults as a JSON merge patch, so `null` removes a default.
     pub fn read(path: &str) -> Result<Self, ImportError> {
         let wrong =
             |why: String| ImportError::NotThat { path: path.to_owned(), what: "mapping of columns", why };
@@ -73,21 +75,21 @@ impl Mapping {
         Ok(mapping)
     }
 
-    /// Makes a label of a column. `text` is `KEY=COLUMN`, or a column whose name gives the key.
+    /// Maps a column to a label. `text` is `KEY=COLUMN`, or just a column name, from which the key is derived.
     pub fn add_label(&mut self, text: &str) -> Result<(), String> {
         let (key, column) = key_and_column(text)?;
         self.labels.insert(key, column);
         Ok(())
     }
 
-    /// Makes an annotation of a column, as [`Mapping::add_label`] makes a label.
+    /// Maps a column to an annotation, with the same syntax as [`Mapping::add_label`].
     pub fn add_annotation(&mut self, text: &str) -> Result<(), String> {
         let (key, column) = key_and_column(text)?;
         self.annotations.insert(key, column);
         Ok(())
     }
 
-    /// Leaves a column out, without a note.
+    /// Ignores a column without warning about it.
     pub fn ignore(&mut self, column: &str) {
         self.ignore.push(column.to_owned());
     }
@@ -142,7 +144,7 @@ fn defaults() -> Value {
     documents.expect("the default mapping is YAML").remove(0).value
 }
 
-/// Turns numbers into texts, because a column may be called `2026`.
+/// Converts numbers and booleans to strings, because a column may be named `2026`.
 fn as_texts(value: Value) -> Value {
     match value {
         Value::Number(_) | Value::Bool(_) => Value::from(value.to_string()),

@@ -1,6 +1,6 @@
-//! Converts tables of stores to Sites, as a [`Mapping`] says.
+//! Converts a CSV table of retail stores to Sites, according to a [`Mapping`].
 //!
-//! It reads the rows twice. The first pass finds names and labels that collide, and the country of the table.
+//! The rows are read twice. The first pass detects colliding names and label values, and infers the table's country.
 
 mod places;
 
@@ -17,13 +17,13 @@ use places::{Address, Places};
 
 const ANNOTATION_PREFIX: &str = "import.driftless.dev/";
 const SITE_TABLE: &str = "table of stores";
-/// The labels and the annotation that tell a store's region.
+/// Keys of the labels and the annotation from which a site's region is derived.
 const REGION: &str = "region";
 const COUNTRY: &str = "country";
 const STATE: &str = "state";
 const ZIP: &str = "zip";
 
-/// Makes a Site from each row. Its name is `<prefix>-<number>`, so it stays stable in later tables.
+/// Emits a Site for each row, named `<prefix>-<number>` so that the name is stable across imports.
 pub(super) fn import(import: &mut Import<'_>, text: &str) -> Result<(), ImportError> {
     let (options, mapping) = (import.options, &import.extras.mapping);
     let is_header = |columns: &[String]| {
@@ -57,16 +57,16 @@ pub(super) fn import(import: &mut Import<'_>, text: &str) -> Result<(), ImportEr
     Ok(())
 }
 
-/// A mapping, with the places of its columns in one table.
+/// A column mapping resolved to the column indices of one table.
 struct Plan<'m> {
     mapping: &'m Mapping,
     name: usize,
-    /// The columns of each label. The region counts as one.
+    /// Candidate column indices for each label, including the region.
     labels: BTreeMap<&'m str, Vec<usize>>,
     annotations: BTreeMap<&'m str, usize>,
-    /// Whether the name of a country goes before `--region`.
+    /// Whether a row's country takes precedence over `--region` as its region.
     country_is_region: bool,
-    /// By label, the value of each other spelling.
+    /// Canonical label values, keyed by label and lower-case alternative spelling.
     spellings: BTreeMap<(&'m str, String), &'m str>,
 }
 
@@ -156,13 +156,13 @@ impl<'m> Plan<'m> {
         row
     }
 
-    /// Returns the cells of a label that have a value.
+    /// Returns the non-empty cells of the columns mapped to a label.
     fn cells<'r>(&self, row: &'r Row, key: &str) -> Vec<&'r str> {
         let cells = self.labels.get(key).into_iter().flatten().map(|at| row.cells[*at].as_str());
         cells.filter(|cell| !cell.is_empty()).collect()
     }
 
-    /// Returns the text of a label in the mapping's spelling, or an empty one.
+    /// Returns a row's value for a label in the mapping's canonical spelling, or an empty string.
     fn text<'r>(&'r self, row: &'r Row, key: &'m str) -> &'r str {
         let text = self.cells(row, key).first().copied().unwrap_or_default();
         self.spellings.get(&(key, text.to_lowercase())).unwrap_or(&text)
@@ -189,10 +189,11 @@ impl<'m> Plan<'m> {
     }
 }
 
-/// What the rows of a table have in common.
+/// Converts rows to Sites, using table-wide information from the first pass.
 struct Stores<'p> {
     plan: &'p Plan<'p>,
-    /// The line that has each name, and whether its number needed no conversion.
+    /// For each site name, the line that owns it, and whether that row's number matched the name without
+    /// transliteration.
     names: BTreeMap<String, (usize, bool)>,
     labels: BTreeMap<&'p str, Labels>,
     places: Places<'p>,
@@ -209,7 +210,7 @@ impl<'p> Stores<'p> {
     fn learn(&mut self, import: &Import<'_>, row: &Row) {
         let number = &row.cells[self.plan.name];
         if let Ok(name) = site_name(import, number) {
-            // A store keeps its name when a later table brings a number that converts to the same.
+            // Prefer the exact match, so that a site keeps its name if a later table adds a number with the same slug.
             let is_exact = name.ends_with(&number.to_lowercase());
             let first = self.names.entry(name).or_insert((row.line, is_exact));
             if is_exact && !first.1 {
@@ -249,7 +250,7 @@ impl<'p> Stores<'p> {
         let place = self.places.of(&address);
         labels.extend(place.country.map(|country| (COUNTRY, country.to_owned())));
         labels.extend(place.state.map(|state| (STATE, state)));
-        // The Latin form of another script is a poor name for a region.
+        // A transliteration from a non-Latin script makes a poor region name.
         let is_latin = address.country.chars().all(|c| c < '\u{250}' || !c.is_alphabetic());
         let (country, given) = (labels.get(COUNTRY).cloned(), import.options.region.clone());
         let usual = if is_latin && self.plan.country_is_region && !place.is_given {
@@ -285,7 +286,8 @@ fn annotation_key(key: &str) -> String {
     if key.contains('/') { key.to_owned() } else { format!("{ANNOTATION_PREFIX}{key}") }
 }
 
-/// Makes the name from the number as written, in lower case. A number with other characters gets its Latin form.
+/// Builds a site name from the prefix and the store number, in lower case. A number with special characters is
+/// slugified.
 fn site_name(import: &Import<'_>, number: &str) -> Result<String, String> {
     let number = &*whole_number(number);
     let signs: BTreeSet<char> = number.chars().filter(|c| !c.is_ascii_digit()).collect();

@@ -34,7 +34,8 @@ pub(super) fn read(path: &str) -> Result<Vec<u8>, ImportError> {
     bytes.map_err(|source| unreadable(path, source))
 }
 
-/// Decompresses twice. The first pass only counts, so refusing a bomb takes no more memory than the window.
+/// Decompresses zstd in two passes. The first only measures the size, so rejecting a decompression bomb needs no more
+/// memory than the window.
 fn decompress(compressed: &[u8]) -> io::Result<Vec<u8>> {
     let declared = zstd::zstd_safe::get_frame_content_size(compressed).ok().flatten();
     let size = match declared {

@@ -1,7 +1,8 @@
-//! Reads a table as people and spreadsheets save it. Stores, machines and Hiera's nodes all come through here.
+//! Tolerant CSV reader for hand-edited files and spreadsheet exports, used for sites, machines and Hiera nodes.
 //!
-//! The header is the first row with the columns that the caller knows, under any separator. Cells follow RFC 4180.
-//! Unlike a plain reader of CSV, this one refuses a row with an open quote, which would swallow the rows below it.
+//! The header is the first row that has the caller's expected columns, under any supported separator. Cells follow
+//! RFC 4180. Unlike most CSV readers, this one rejects a row with an unclosed quote, which would otherwise swallow the
+//! following rows.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,27 +12,28 @@ use unicode_normalization::UnicodeNormalization as _;
 use super::{Import, ImportError, some_of};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
-/// Number of lines within which the header stands, and of rows that show the usual width.
+/// Number of leading lines searched for the header, and of rows sampled for the typical row width.
 const HEAD_LINES: usize = 100;
-/// Most cells of a row, as in a spreadsheet.
+/// Maximum number of cells per row, the same as in a spreadsheet.
 const COLUMNS_MAX: usize = 16_384;
 /// Maximum number of lines, twice the rows of a spreadsheet.
 const LINES_MAX: usize = 1 << 21;
 /// Maximum size of a cell, in bytes. A spreadsheet allows 32,767 characters.
 const CELL_BYTES_MAX: usize = 1 << 20;
-/// What databases, spreadsheets and people write for no value, in any letter case. `NA` is a region and a country.
+/// Placeholders for a missing value, compared case-insensitively. `NA` is excluded because it is a region and a country
+/// code.
 const EMPTY: [&str; 11] =
     ["null", "(null)", "\\n", "n/a", "n.a.", "#n/a", "#nv", "#ref!", "#value!", "#name?", "#div/0!"];
-/// First cells of a row of sums.
+/// Words in the first cell that mark a row of totals.
 const TOTALS: [&str; 7] = ["total", "totals", "subtotal", "grandtotal", "sum", "summe", "gesamt"];
 
-/// A table whose header is known.
+/// A CSV table whose header and separator have been identified.
 pub(super) struct Table<'t> {
-    /// The names of the columns as written. A column may have none.
+    /// Column names as written in the header. A name may be empty.
     pub(super) columns: Vec<String>,
     /// The lines above the header.
     above: &'t str,
-    /// The reader at the first row.
+    /// Record reader, positioned at the first row after the header.
     body: Records<'t>,
 }
 
@@ -41,14 +43,14 @@ pub(super) struct Row {
     pub(super) cells: Vec<String>,
 }
 
-/// A line that gives no row.
+/// Reason why a CSV line yields no row.
 enum Skipped {
     Total,
     Damaged(String),
 }
 
 impl<'t> Table<'t> {
-    /// Finds the header that `is_header` accepts. A comment counts only if no other line does.
+    /// Finds the table by a header that `is_header` accepts. A comment line is used only if no other line qualifies.
     pub(super) fn find(text: &'t str, is_header: impl Fn(&[String]) -> bool) -> Option<Self> {
         let found = Self::candidates(text).filter(|(_, table)| is_header(&table.columns));
         found
@@ -56,7 +58,7 @@ impl<'t> Table<'t> {
             .map(|(_, table)| table)
     }
 
-    /// Takes the first of the widest rows for the header.
+    /// Guesses the header: the first line with more than two thirds as many named columns as the widest one.
     pub(super) fn guess(text: &'t str) -> Option<Self> {
         let mut all: Vec<Self> =
             Self::candidates(text).filter(|(is_comment, _)| !is_comment).map(|(_, table)| table).collect();
@@ -65,7 +67,7 @@ impl<'t> Table<'t> {
         Some(all.swap_remove(at))
     }
 
-    /// Returns each of the first lines as a header, under each separator, and whether it is a comment.
+    /// Returns a candidate table for each leading line and separator, with whether that line is a comment.
     fn candidates(text: &'t str) -> impl Iterator<Item = (bool, Self)> {
         let told = text.lines().next().and_then(told_separator);
         let starts = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1));
@@ -86,7 +88,7 @@ impl<'t> Table<'t> {
         self.columns.iter().filter(|column| !column.is_empty()).count()
     }
 
-    /// Returns the place of the first column with this name, in any spelling.
+    /// Returns the index of the first column called `name`, ignoring case and punctuation.
     pub(super) fn column(&self, name: &str) -> Option<usize> {
         let name = normal(name);
         self.columns.iter().position(|column| !name.is_empty() && normal(column) == name)
@@ -97,12 +99,13 @@ impl<'t> Table<'t> {
         some_of(self.columns.iter().filter(|column| !column.is_empty()), 40)
     }
 
-    /// Returns the whole rows, and says nothing of the others.
+    /// Iterates over the valid rows, silently skipping the others.
     pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
         self.lines().filter_map(|(line, cells)| Some(Row { line, cells: cells.ok()? }))
     }
 
-    /// Reports all that [`Table::rows`] passes over, and what each column becomes. `uses` is empty for one that is left out.
+    /// Reports the lines that [`CsvTable::rows`] skips, and how each column is used. An empty entry of `uses` means
+    /// that the column is ignored.
     pub(super) fn report(&self, import: &mut Import<'_>, file: &str, uses: &[Vec<String>]) {
         let about = if file == import.name { String::new() } else { format!("{file}: ") };
         let is_title = |line: &&str| {
@@ -147,11 +150,12 @@ impl<'t> Table<'t> {
         }
     }
 
-    /// Returns the lines below the header, without empty ones, comments, and the header of a further page.
+    /// Iterates over the lines after the header, skipping blank lines, comments and repeated headers.
     fn lines(&self) -> impl Iterator<Item = (usize, Result<Vec<String>, Skipped>)> {
         let width = self.columns.len();
         let needed = self.columns.iter().rposition(|column| !column.is_empty()).map_or(0, |last| last + 1);
-        // Some programs end each row with a separator, and not the header. A single row with one has a cell too many.
+        // Some programs add a trailing separator to every row but the header. Accept an extra cell only if that width
+        // is typical.
         let mut widths: BTreeMap<usize, usize> = BTreeMap::new();
         for cells in self
             .body
@@ -207,20 +211,21 @@ pub(super) fn check_length(path: &str, text: &str) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Returns whether a header has a column with this name, in any spelling.
+/// Returns whether a header has a column called `name`, ignoring case and punctuation.
 pub(super) fn has_column(columns: &[String], name: &str) -> bool {
     let name = normal(name);
     columns.iter().any(|column| normal(column) == name)
 }
 
-/// Returns the letters and digits of a name in small letters. So `Store No.` is `store_no`.
+/// Normalises a name to its lower-case letters and digits, so that `Store No.` matches `store_no`.
 pub(super) fn normal(name: &str) -> String {
     name.nfkc().flat_map(char::to_lowercase).filter(|c| c.is_alphanumeric()).collect()
 }
 
-/// Returns `12` for `12.0`, `12,00` and `1.2E+01`, as spreadsheets write it. Any other text stays as it is.
+/// Undoes spreadsheet formatting of integers: `12.0`, `12,00` and `1.2E+01` become `12`.
 ///
-/// `12.000` may mean thousands, and `1.2E+05` may have lost digits.
+/// Other input is unchanged, including `12.000`, which may have a thousands separator, and `1.2E+05`, which may have
+/// lost digits.
 pub(super) fn whole_number(text: &str) -> Cow<'_, str> {
     let read = || {
         let (number, places) = text
@@ -242,13 +247,13 @@ fn is_empty(cell: &str) -> bool {
         || EMPTY.iter().any(|word| cell.eq_ignore_ascii_case(word))
 }
 
-/// Reads a line `sep=;`, with which files tell Excel their separator.
+/// Parses Excel's separator declaration, a line such as `sep=;`.
 fn told_separator(line: &str) -> Option<char> {
     let (word, rest) = line.trim_start_matches('"').split_at_checked("sep=".len())?;
     rest.chars().next().filter(|separator| word.eq_ignore_ascii_case("sep=") && *separator != '"')
 }
 
-/// Splits a text into records, each with its first line.
+/// Iterator over CSV records, each with the number of the line on which it starts.
 #[derive(Clone)]
 struct Records<'t> {
     rest: &'t str,
@@ -321,7 +326,7 @@ fn split_at_closing_quote(text: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Removes the differences that people cannot see.
+/// Normalises invisible differences: surrounding whitespace, no-break spaces and Unicode composition.
 fn clean(cell: &str) -> String {
     let cell = cell.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\0' | '\u{200b}' | '\u{feff}'));
     if cell.is_ascii() {

@@ -6,17 +6,17 @@ use serde_json::{Map, Value};
 
 use super::scalar;
 
-/// Writes one document in block style, with a final line end.
+/// Formats a value as one block-style YAML document with a trailing newline.
 ///
-/// Keys are sorted. An object with `apiVersion` and `kind` starts with apiVersion, kind, metadata, spec and
-/// status. A string is quoted if any reader could take it for another value. Text of several lines becomes a
-/// literal block if the block keeps every character.
+/// Keys are sorted, except that an object with `apiVersion` and `kind` starts with apiVersion, kind, metadata, spec and
+/// status. A string is quoted if any parser could read it as another type. A multi-line string becomes a literal block
+/// if that preserves every character.
 pub fn to_yaml(value: &Value) -> String {
     let mut out = String::new();
     match value {
         Value::Object(map) if !map.is_empty() => mapping(&mut out, map, 0, false),
         Value::Array(items) if !items.is_empty() => sequence(&mut out, items, 0, false),
-        // At the root, a block's text would start at the left edge, where `---` is a marker.
+        // At the root, a literal block would be unindented, so a `---` line in it would be a document marker.
         Value::String(text) => quoted_if_needed(&mut out, text),
         other => inline(&mut out, other, 0),
     }
@@ -26,7 +26,7 @@ pub fn to_yaml(value: &Value) -> String {
     out
 }
 
-/// Returns the keys of an object in the order that kubectl's users know.
+/// Returns an object's entries in output order: sorted, but with a resource's standard fields first, as in kubectl.
 pub(super) fn ordered(map: &Map<String, Value>) -> Vec<(&String, &Value)> {
     let resource = map.contains_key("apiVersion") && map.contains_key("kind");
     let rank = |key: &str| match (resource, key) {
@@ -163,7 +163,7 @@ fn quoted_if_needed(out: &mut String, text: &str) {
     out.push('"');
 }
 
-/// Returns whether a text needs no quotes. The rule is narrow: only obvious words and paths pass.
+/// Returns whether a string can be written without quotes. The check is conservative: only simple words and paths pass.
 fn is_plain(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '/'))
         && !text.ends_with([' ', ':'])
@@ -172,8 +172,7 @@ fn is_plain(text: &str) -> bool {
         && !scalar::misreadable(text)
 }
 
-/// Returns whether YAML allows the character unescaped. Line ends of YAML 1.1 and the byte order mark do not
-/// count.
+/// Returns whether a character can appear unescaped in YAML. Excludes YAML 1.1 line breaks and the byte order mark.
 pub(crate) fn is_printable(c: char) -> bool {
     matches!(c, ' '..='~' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fffd}' | '\u{10000}'..)
         && !matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}')

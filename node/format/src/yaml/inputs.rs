@@ -12,10 +12,10 @@ use crate::limit;
 /// Maximum number of files that one directory argument may name.
 pub const INPUT_FILES_MAX: usize = 200_000;
 
-/// Reason why inputs could not be read. Nothing was taken from any of them.
+/// Error from reading the manifests given with `-f`. No documents are returned.
 #[derive(Debug, thiserror::Error)]
 pub enum InputError {
-    /// A file or directory could not be read. Nothing was taken.
+    /// A file or directory could not be read.
     #[error("cannot read {path}: {source}")]
     Unreadable {
         /// The file as the user named it.
@@ -23,25 +23,25 @@ pub enum InputError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// The input is a URL, not a file. Nothing was taken.
-    #[error("{url} is a URL, and only files are read; say `curl -fsSL {url} | driftless … -f -`")]
+    /// The input is a URL, which is not supported.
+    #[error("{url} is a URL, and only files are read; run `curl -fsSL {url} | driftless … -f -`")]
     Url {
         /// The URL as the user wrote it.
         url: String,
     },
-    /// An input is larger than a manifest may be. Nothing was taken.
+    /// An input exceeds the size limit for manifests.
     #[error("{path} has more than {INPUT_BYTES_MAX} bytes; split it")]
     TooLarge {
         /// The file as the user named it.
         path: String,
     },
-    /// The directory has too many files. Nothing was taken.
+    /// The directory has too many files.
     #[error("{path} has more than {INPUT_FILES_MAX} manifests; name its subdirectories one by one")]
     TooManyFiles {
         /// The directory as the user named it.
         path: String,
     },
-    /// The directory has no file that looks like a manifest. Nothing was taken.
+    /// The directory has no `.yaml`, `.yml` or `.json` file.
     #[error("{path} has no file that ends in .yaml, .yml or .json{hint}")]
     NoFiles {
         /// The directory as the user named it.
@@ -49,10 +49,10 @@ pub enum InputError {
         /// Advice for the user.
         hint: &'static str,
     },
-    /// A document is invalid. Nothing was taken.
+    /// A document failed to parse.
     #[error(transparent)]
     Yaml(#[from] YamlError),
-    /// A document is not an object, so it cannot be a resource. Nothing was taken.
+    /// A document is not an object, so it cannot be a resource.
     #[error("{file}:{line}: a resource is a mapping with apiVersion and kind; this is {found}")]
     NotAnObject {
         /// The file as the user named it.
@@ -175,9 +175,9 @@ fn unreadable(path: &str, source: io::Error) -> InputError {
 fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
-        Value::Bool(_) => "a truth value",
+        Value::Bool(_) => "a boolean",
         Value::Number(_) => "a number",
-        Value::String(_) => "a text",
+        Value::String(_) => "a string",
         Value::Array(_) => "a list",
         Value::Object(_) => "a mapping",
     }

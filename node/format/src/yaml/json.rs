@@ -1,4 +1,4 @@
-//! Reads JSON by its own rules, because a YAML reader misreads escapes of characters beyond 16 bits.
+//! Strict JSON parser, separate from the YAML one because that mishandles escaped surrogate pairs.
 
 use std::fmt;
 
@@ -10,15 +10,15 @@ use super::{
     place_of,
 };
 
-/// Error that ended the reading, and the number of documents handed over before.
+/// A JSON parse error, with the number of documents already passed to the sink.
 pub(super) struct Failure {
     pub(super) error: Box<YamlError>,
     pub(super) handed: usize,
-    /// Whether the text is not JSON at all. Otherwise, it is JSON that this reader refuses.
+    /// Whether the input is not JSON at all, as opposed to valid JSON that this parser rejects.
     pub(super) syntax: bool,
 }
 
-/// Returns a text without the comments before its first line. JSON has none, and people write them all the same.
+/// Skips leading `#` and `//` comment lines, which JSON does not allow but users write anyway.
 pub(super) fn behind_comments(text: &str) -> &str {
     let mut rest = text.trim_start();
     while rest.starts_with('#') || rest.starts_with("//") {
@@ -27,7 +27,7 @@ pub(super) fn behind_comments(text: &str) -> &str {
     rest
 }
 
-/// Returns whether a text begins with a whole JSON value.
+/// Returns whether `text` starts with a complete JSON value.
 pub(super) fn begins(text: &str) -> bool {
     matches!(
         serde_json::Deserializer::from_str(behind_comments(text)).into_iter::<IgnoredAny>().next(),
@@ -35,7 +35,7 @@ pub(super) fn begins(text: &str) -> bool {
     )
 }
 
-/// Reads one value after the other, as in the concatenated output of several `kubectl get -o json`.
+/// Parses a stream of concatenated JSON values, such as the output of several `kubectl get -o json` commands.
 pub(super) fn each_document(
     file: &str,
     text: &str,
@@ -80,21 +80,21 @@ fn failure(start: Place, error: &serde_json::Error) -> YamlError {
     YamlError::Json { at, detail }
 }
 
-/// Builds a value. Refuses repeated keys, inexact integers and deep nesting, which a plain reader accepts.
+/// Serde visitor that builds a JSON value, and rejects duplicate keys, integers beyond 64 bits and excessive nesting.
 struct Strict<'a, 's> {
     depth: usize,
     shared: &'a mut Shared<'s>,
 }
 
-/// What all values of an input share.
+/// Parser state shared across all values of one JSON input.
 struct Shared<'s> {
     sink: &'s mut dyn Sink,
     dialect: Dialect,
-    /// The keys above the value that is being read, down to the depth of parts.
+    /// Path to the current value, truncated to the depth at which the sink consumes subtrees.
     keys: Vec<String>,
-    /// Number of values that were read, without the parts that the sink has taken.
+    /// Number of values parsed, excluding those in subtrees that the sink has consumed.
     nodes: usize,
-    /// Number of documents and parts that the sink has taken.
+    /// Number of documents and subtrees that the sink has consumed.
     entries: usize,
 }
 
@@ -106,7 +106,7 @@ impl<'s> Strict<'_, 's> {
         Ok(())
     }
 
-    /// Returns the reader of the value at a key.
+    /// Returns the visitor for the child value at `key`.
     fn enter(&mut self, key: &str) -> Strict<'_, 's> {
         if self.depth < self.shared.sink.depth() {
             self.shared.keys.truncate(self.depth);
@@ -115,7 +115,8 @@ impl<'s> Strict<'_, 's> {
         Strict { depth: self.depth + 1, shared: self.shared }
     }
 
-    /// Offers the value that was entered last to the sink, if it is a part. `nodes_before` is the count before it.
+    /// Offers the child just parsed to the sink if it is at the sink's depth, and returns it unless consumed.
+    /// `nodes_before` is the node count before that child.
     fn offer(&mut self, value: Value, nodes_before: usize) -> Option<Value> {
         let Shared { sink, keys, nodes, entries, .. } = &mut *self.shared;
         if self.depth + 1 != sink.depth() {

@@ -1,11 +1,11 @@
-//! Splits the YAML of a document into lines, each with its path in the document.
+//! Renders a document as YAML lines, each annotated with the JSON pointer of its value.
 
 use driftless_core::json::pointer::below;
 use serde_json::{Map, Value, json};
 
 use super::emit::{ordered, to_yaml};
 
-/// One line of YAML.
+/// One line of rendered YAML, with the path of the value that it shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     /// RFC 6901 pointer of the value on this line. Lines of a list have the pointer of the whole list.
@@ -34,7 +34,7 @@ fn take(lines: &mut Vec<Line>, map: &Map<String, Value>, above: &str, indent: us
         match inner {
             None => to_yaml(&json!({key: value})).lines().for_each(|text| push(text, false)),
             Some(inner) => {
-                // The key is written as before a value without lines of its own.
+                // Format the key by rendering it with an empty map as its value.
                 let opening = to_yaml(&json!({key: {}}));
                 let opening = opening.trim_end().strip_suffix(" {}").unwrap_or_default();
                 opening.lines().for_each(|text| push(text, true));

@@ -8,10 +8,10 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::{Number, Value};
 
-/// Begins the text that stands for a scalar without a form in JSON. A description of the scalar follows.
+/// Prefix of the placeholder string for a scalar that JSON cannot represent. A description of the scalar follows it.
 pub(crate) const UNKEPT: &str = "\0unkept ";
 
-/// Reads a value.
+/// Interprets an unquoted scalar as Psych does.
 pub(super) fn resolve(text: &str) -> Value {
     let is_any = |words: &[&str]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
     let unkept = |what: &str| Value::from(format!("{UNKEPT}{what}"));
@@ -33,7 +33,7 @@ pub(super) fn resolve(text: &str) -> Value {
     }
 }
 
-/// Reads a key as JSON shows it. Puppet turns a symbol into its name.
+/// Interprets an unquoted mapping key and converts it to a JSON key. Puppet converts a symbol to its name.
 pub(super) fn key(text: &str) -> String {
     match resolve(text) {
         Value::String(_) => text.strip_prefix(':').filter(|name| !name.is_empty()).unwrap_or(text).to_owned(),
@@ -42,7 +42,7 @@ pub(super) fn key(text: &str) -> String {
     }
 }
 
-/// Returns `None` for a text that is no number, and `Some(None)` for a number that is too large.
+/// Parses a Psych number. Returns `None` if `text` is not a number, and `Some(None)` if it is too large.
 fn number(text: &str) -> Option<Option<Number>> {
     let bare = text.replace([',', '_'], "");
     if CLOCK.is_match(text) {

@@ -1,15 +1,15 @@
-//! Meaning of unquoted scalars, and the ones that readers disagree about.
+//! Interprets unquoted YAML scalars, and detects those on which parsers disagree.
 
 use serde_json::{Number, Value};
 
 use super::Mode;
 
-/// Meaning of one unquoted scalar.
+/// The result of interpreting an unquoted YAML scalar.
 #[derive(Debug, PartialEq)]
 pub(super) enum Plain {
     /// All readers agree on this value.
     Value(Value),
-    /// Readers disagree. The texts describe the difference and an alternative, as the end of a sentence.
+    /// Parsers disagree. The fields are error message fragments: how they differ, and a suggested alternative.
     Ambiguous(&'static str, &'static str),
     /// The number cannot be represented, for this reason.
     Unkept(&'static str),
@@ -26,19 +26,19 @@ pub(super) fn resolve(text: &str, mode: Mode) -> Plain {
     }
 }
 
-/// Reads an unquoted scalar that a program printed. A program means the numbers that it prints.
+/// Interprets an unquoted scalar in machine-generated output, where anything that looks like a number is one.
 pub(super) fn resolve_as_printed(text: &str) -> Plain {
     resolve_core(text, Mode::Strict)
 }
 
-/// Returns the refusal of a fraction that may be a version or a short hash.
+/// Returns an ambiguity if a float might really be a version or a short hash, or would lose digits.
 fn doubt(text: &str, number: &Number) -> Option<Plain> {
     let mantissa = |text: &str| text.split(['e', 'E']).next().unwrap_or_default().to_owned();
     let digits = |text: &str| mantissa(text).replace(['+', '-', '.'], "").trim_matches('0').to_owned();
     let written = mantissa(text);
     let has_last_zero =
         written.split_once('.').is_some_and(|(_, fraction)| fraction.len() > 1 && fraction.ends_with('0'));
-    // A double has 15 certain digits. Programs print up to 17.
+    // An `f64` preserves 15 significant digits, and programs print up to 17.
     let is_rounded =
         digits(text).len() > 17 || (digits(text).is_empty() != digits(&number.to_string()).is_empty());
     if is_like_hash(text) {
@@ -102,7 +102,7 @@ pub(super) fn resolve_as_kubectl(text: &str) -> Plain {
     Plain::Value(prefixed.or_else(float).map_or_else(|| Value::from(text), Value::Number))
 }
 
-/// Returns whether any reader of YAML 1.1 or 1.2 takes an unquoted `text` for another value.
+/// Returns whether any YAML 1.1 or 1.2 parser might read an unquoted `text` as something other than a string.
 pub(super) fn misreadable(text: &str) -> bool {
     let numeric_start = text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c));
     numeric_start || !matches!(resolve(text, Mode::Strict), Plain::Value(Value::String(_)))
@@ -111,10 +111,10 @@ pub(super) fn misreadable(text: &str) -> bool {
 fn ambiguous(text: &str) -> Option<(&'static str, &'static str)> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "on" | "y" => {
-            return Some(("as true by YAML 1.1 and as text by YAML 1.2", ", true for the truth value"));
+            return Some(("as true by YAML 1.1 and as text by YAML 1.2", ", true for the boolean"));
         }
         "no" | "off" | "n" => {
-            return Some(("as false by YAML 1.1 and as text by YAML 1.2", ", false for the truth value"));
+            return Some(("as false by YAML 1.1 and as text by YAML 1.2", ", false for the boolean"));
         }
         _ => {}
     }

@@ -56,7 +56,7 @@ fn a_number_that_would_lose_a_digit_or_may_be_a_hash_is_refused() {
         one("[1.0, 0.0, 10.5, 1e-5, 1.5e+3, !!float 1.10]"),
         json!([1.0, 0.0, 10.5, 1e-5, 1500.0, 1.1])
     );
-    // JSON has no such doubt, and neither has the output of a program.
+    // Such numbers are unambiguous in JSON and in machine-generated output.
     assert_eq!(one("{\"a\": 1.10}"), json!({"a": 1.1}));
     assert_eq!(crate::config::read_back(b"a: 1.50\n"), Some(json!({"a": 1.5})));
     let app = one(r#"{"metadata": {"labels": {"v": 1.10}}, "spec": {"channels": {"stable": 1.10}}}"#);

@@ -1,4 +1,4 @@
-//! Builds values from the parser's events, and checks every limit while the tree grows.
+//! Builds JSON values from YAML parser events, enforcing all limits as the tree grows.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::{
     Place, Sink, YamlError,
 };
 
-/// Reads every document of `text`, and hands each over as soon as it is complete.
+/// Parses every YAML document in `text`, and passes each to `sink` as soon as it is complete.
 pub(super) fn each_document(
     file: &str,
     text: &str,
@@ -38,7 +38,7 @@ pub(super) fn each_document(
     Ok(())
 }
 
-/// Returns whether a no-break space stands where YAML needs a space. Web pages give it to those who copy from them.
+/// Returns whether a line has a no-break space where YAML needs a space, as happens in text copied from web pages.
 fn has_no_break_space(line: &str) -> bool {
     let Some((before, _)) = line.split_once('\u{a0}') else { return false };
     let before = before.trim_start_matches([' ', '-']);
@@ -46,10 +46,10 @@ fn has_no_break_space(line: &str) -> bool {
 }
 
 fn no_break_space(at: Place) -> YamlError {
-    YamlError::Syntax { at, detail: "a no-break space (U+00A0) stands in place of a space".to_owned() }
+    YamlError::Syntax { at, detail: "a no-break space (U+00A0) is used in place of a space".to_owned() }
 }
 
-/// A finished node and its size, for the limits on aliases.
+/// A fully parsed YAML node with its size, which counts against the alias expansion limits.
 #[derive(Clone)]
 struct Node {
     value: Value,
@@ -85,7 +85,7 @@ struct Tree<'a> {
     open: Vec<Open>,
     anchors: BTreeMap<usize, Node>,
     nodes: usize,
-    /// Number of documents and parts that the sink has taken.
+    /// Number of documents and subtrees that the sink has consumed.
     entries: usize,
     alias_nodes: usize,
     alias_bytes: usize,
@@ -182,7 +182,7 @@ impl<'a> Tree<'a> {
                 return Ok(Key::Named(key.to_string()));
             }
             Value::Null => "null",
-            Value::Bool(_) => "a truth value",
+            Value::Bool(_) => "a boolean",
             Value::Number(_) => "a number",
             Value::Array(_) | Value::Object(_) => "a collection",
         };
@@ -367,7 +367,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// Offers a node to the sink if it is a part, and returns it unless the sink took it.
+    /// Offers a node to the sink if it is at the sink's depth, and returns it unless consumed.
     fn offer(&mut self, node: Node) -> Option<Node> {
         if self.open.is_empty() || self.open.len() != self.sink.depth() {
             return Some(node);
@@ -390,7 +390,8 @@ impl<'a> Tree<'a> {
         None
     }
 
-    /// Keeps a copy for later aliases. The copy counts like an alias, so that nested anchors stay cheap.
+    /// Stores a copy of an anchored node. The copy counts against the alias limits, which bounds the cost of nested
+    /// anchors.
     fn remember(&mut self, anchor: usize, node: &Node, at: Marker) -> Result<(), YamlError> {
         self.charge(node.nodes, node.bytes, at)?;
         self.anchors.insert(anchor, node.clone());

@@ -6,7 +6,7 @@ use fluent_uri::{Uri, UriRef};
 
 /// Returns the absolute URL of a chart.
 pub(super) fn resolve(repository: Option<&str>, url: &str) -> Result<String, String> {
-    let wrong = |error: &dyn std::fmt::Display| format!("its address {url:?} is no URL: {error}");
+    let wrong = |error: &dyn std::fmt::Display| format!("its address {url:?} is not a URL: {error}");
     let encoded = encoded(url);
     let chart = UriRef::parse(encoded.as_str());
     if url.split_once("://").is_some_and(|(scheme, _)| !scheme.contains(['/', '?'])) {
@@ -26,7 +26,7 @@ pub(super) fn resolve(repository: Option<&str>, url: &str) -> Result<String, Str
     Ok(if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") })
 }
 
-/// Escapes the bytes that no URL may have, such as spaces.
+/// Percent-encodes the bytes that are not allowed in a URL, such as spaces.
 fn encoded(url: &str) -> String {
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte);
     url.bytes()

@@ -1,4 +1,4 @@
-//! Versions of charts: their order, and the names of their Releases.
+//! Semantic versions of charts: precedence, and encoding in `Release` names.
 
 use std::cmp::Ordering;
 
@@ -14,14 +14,14 @@ pub struct Version {
     prerelease: Vec<Identifier>,
 }
 
-/// Numbers come before texts, as the specification says.
+/// A prerelease identifier. Numeric identifiers sort before alphanumeric ones, as semver requires.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
     Number(u64),
     Text(String),
 }
 
-/// Reason why a text is not a version.
+/// Error from parsing a semantic version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a semantic version like 2.4.0 or 2.4.0-beta.1: {why}")]
 pub struct VersionError {
@@ -56,7 +56,7 @@ impl Version {
         Ok(Self { numbers, prerelease })
     }
 
-    /// Returns whether this version belongs to a series.
+    /// Returns whether this version is in a version range such as `2.x`.
     pub fn is_in(&self, series: &Series) -> bool {
         series.contains(self.numbers, self.is_prerelease())
     }
@@ -92,20 +92,20 @@ impl PartialEq for Version {
 
 impl Eq for Version {}
 
-/// Returns the part behind the dot in a Release's name, `<app>.<n>`. It is the version itself if DNS allows
-/// that.
+/// Encodes a version as the suffix of a `Release` name, `<app>.<suffix>`. A version that is a valid DNS name is
+/// unchanged.
 ///
-/// Lower-case letters and digits are kept. A dash or dot is kept between two characters that are neither.
-/// Every other character becomes `x--` and its two hexadecimal digits: `1.0.0+Rc` becomes `1.0.0x--2bx--52c`.
+/// Lower-case letters and digits are kept, as is a dash or dot that is neither first, last, nor next to another dash or
+/// dot. Any other byte becomes `x--` and two hexadecimal digits: `1.0.0+Rc` becomes `1.0.0x--2bx--52c`.
 ///
-/// Only this rule produces `--`, so different versions have different names. A name depends on its version
-/// alone. The code that makes the Release refuses a name that is longer than DNS allows.
+/// Only this escape produces `--`, so the encoding is injective, and it depends on nothing but the version. The caller
+/// must reject names that are too long for DNS.
 pub fn release_suffix(version: &Version, text: &str) -> String {
     debug_assert!(Version::parse(text).as_ref() == Ok(version), "the text is the version's");
     name_suffix(text)
 }
 
-/// Does as [`release_suffix`] for a version of any form.
+/// Like [`release_suffix`], but for any version string, whether or not it is a semantic version.
 pub fn name_suffix(text: &str) -> String {
     let bytes = text.as_bytes();
     let joins = |byte: Option<&u8>| byte.is_none_or(|byte| matches!(byte, b'-' | b'.'));
@@ -209,7 +209,7 @@ mod tests {
         }
     }
 
-    /// Reverses the encoding, which proves that it loses nothing.
+    /// Decodes a name suffix, to prove that the encoding is lossless.
     fn restored(name: &str) -> String {
         let mut parts = name.split("--");
         let mut text = parts.next().unwrap().to_owned();

@@ -1,7 +1,8 @@
-//! The data files of a hierarchy, and the nodes that read each.
+//! Loads the data files of a Hiera hierarchy and determines which apply to each Puppet node.
 //!
-//! A layer is a file at one level, with the values that the level's variables need for it. The nodes of the table
-//! decide these values. A file that no node reads gets them from its name, for sites that come later.
+//! A layer is a data file at one hierarchy level, together with the variable values under which that level selects it.
+//! These values come from the node table. For a file that no listed node reads they are inferred from its name, so that
+//! it applies to sites added later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use crate::import::table::normal;
 use crate::import::{IMPORT_BYTES_MAX, Import, ImportError, some_of, unreadable};
 use crate::yaml::{self, Dialect, ParsedDocument, Sink, UNKEPT};
 
-/// Most files in a directory of data.
+/// Maximum number of entries under one Hiera data directory.
 const FILES_MAX: usize = 200_000;
 const DIRECTORIES_DEEP_MAX: usize = 32;
 const OPTIONS_KEY: &str = "lookup_options";
@@ -27,37 +28,38 @@ pub(super) struct Layers {
     pub(super) levels: Levels,
     pub(super) files: Vec<File>,
     pub(super) all: Vec<Layer>,
-    /// For each level, the variables that the table tells.
+    /// For each level, the path variables whose values come from the node table.
     told: Vec<Vec<String>>,
-    /// For each level, its layers by the values of these variables.
+    /// For each level, the indices of its layers, keyed by the values of its `table_variables`.
     by_values: Vec<BTreeMap<Bindings, Vec<usize>>>,
 }
 
-/// One data file.
+/// A parsed Hiera data file.
 pub(super) struct File {
-    /// Its path below its directory of data.
+    /// Path of the file relative to its data directory.
     pub(super) name: String,
     pub(super) keys: Map<String, Value>,
-    /// Its `lookup_options`, in their order.
+    /// The file's `lookup_options` entries, in file order.
     pub(super) rules: Vec<Rule>,
-    /// Whether it could not be read. Puppet gives its nodes nothing then, so they keep what they have.
+    /// Whether the file failed to parse. Puppet lookups fail for the nodes that read it, so the import skips those
+    /// nodes.
     pub(super) is_broken: bool,
 }
 
 pub(super) struct Layer {
     pub(super) file: usize,
     pub(super) level: usize,
-    /// Its place among the files of one glob.
+    /// Position of the file among those that one glob matches.
     pub(super) rank: usize,
-    /// The values of variables that the table tells.
+    /// Values of the path variables that come from the node table.
     pub(super) told: Bindings,
-    /// The values of the other variables.
+    /// Values of the path variables that the node table lacks, and that sites must report as claims.
     pub(super) claims: Bindings,
-    /// Whether the name of a node chooses it.
+    /// Whether the layer is node-specific, that is, selected by a node's name.
     pub(super) is_of_node: bool,
 }
 
-/// A file that a level reads with some values.
+/// A data file that matches a level's path, with the variable values that produce the match.
 struct Match {
     level: usize,
     name: String,
@@ -81,7 +83,7 @@ impl Layers {
         let names = directories(import, &layers.levels)?;
         let mut matches = layers.of_nodes(import, &names, nodes);
         matches.extend(layers.of_other_files(import, &names, nodes, &matches));
-        // Ruby sorts the files of a glob by directory.
+        // Sort by path components, as Ruby sorts glob results.
         matches.sort_by(|a, b| a.level.cmp(&b.level).then_with(|| a.name.split('/').cmp(b.name.split('/'))));
         let mut read: BTreeMap<PathBuf, usize> = BTreeMap::new();
         let mut ranks: BTreeMap<(usize, Bindings, Bindings), usize> = BTreeMap::new();
@@ -111,7 +113,8 @@ impl Layers {
         Ok(layers)
     }
 
-    /// Notes values that miss a file only by their spelling, as `North` misses `north.yaml` in Puppet too.
+    /// Warns about node table values that differ from a file name only in spelling, such as `North` and `north.yaml`.
+    /// Puppet does not match them either.
     fn note_misspellings(&self, import: &mut Import<'_>, nodes: &Nodes) {
         let mut of_files: BTreeMap<&String, BTreeMap<String, BTreeSet<&str>>> = BTreeMap::new();
         for (variable, value) in self.all.iter().flat_map(|layer| &layer.told) {
@@ -131,7 +134,8 @@ impl Layers {
         }
     }
 
-    /// Returns the layers that a node may read, highest first. Claims decide about some of them.
+    /// Returns the indices of the layers that can apply to a node, highest priority first. Some apply only with
+    /// matching claims.
     pub(super) fn of<'v>(&self, value: &dyn Fn(&str) -> Option<&'v str>) -> Vec<usize> {
         let of_level = |level: usize| self.by_values[level].get(&self.values(level, value)?);
         (0..self.told.len()).filter_map(of_level).flatten().copied().collect()
@@ -145,14 +149,15 @@ impl Layers {
         self.told[level].iter().any(|name| nodes.source(name) == Source::Name)
     }
 
-    /// Returns a variable of a level that needs a column and has none. A claim is no list, and its name is a label's.
+    /// Returns a variable of the level that has no node table column and cannot be a claim, because it is a list or its
+    /// name is not a valid label key.
     fn lacking(&self, level: usize, nodes: &Nodes) -> Option<&str> {
         let template = &self.levels.all[level].template;
         let unfit = template.variables().filter(|name| check_label_key(name).is_err());
         unfit.chain(template.list.as_deref()).find(|name| nodes.source(name) == Source::Claim)
     }
 
-    /// Returns the files that the nodes of the table read.
+    /// Returns the data files that match each level for the nodes in the node table.
     fn of_nodes(&self, import: &mut Import<'_>, names: &Names, nodes: &Nodes) -> Vec<Match> {
         let mut matches = vec![];
         for (level, Level { directory, template, .. }) in self.levels.all.iter().enumerate() {
@@ -187,7 +192,8 @@ impl Layers {
                 }
             }
         }
-        // `common.yaml` and the file of a node are not the files of a fact with that value.
+        // A fixed file such as `common.yaml`, or a node's own file, must not also match a level as if its name were the
+        // value of a fact.
         let is_certain = |found: &&Match| {
             found.claims.is_empty() && (found.told.is_empty() || self.is_of_node(found.level, nodes))
         };
@@ -197,7 +203,7 @@ impl Layers {
         matches
     }
 
-    /// Returns the other files that a level could read, and reports the rest.
+    /// Matches the files that no listed node reads against the levels, and reports those that match none.
     fn of_other_files(
         &self,
         import: &mut Import<'_>,
@@ -250,7 +256,7 @@ impl Layers {
 }
 
 impl File {
-    /// Reads a file, and reports what is wrong with it.
+    /// Reads and parses a data file, recording any problems in `import`. Adds its size to `total`.
     fn read(
         import: &mut Import<'_>,
         path: &Path,
@@ -281,7 +287,7 @@ impl File {
                 import.refuse(
                     1,
                     &name,
-                    "it is no mapping of keys to values, so it counts as empty, as in Puppet",
+                    "it is not a mapping of keys to values, so it counts as empty, as in Puppet",
                 );
                 Map::new()
             }
@@ -300,7 +306,7 @@ impl File {
             Some(Value::Object(options)) => Vec::from_iter(options),
             None | Some(Value::Null) => vec![],
             Some(_) => {
-                import.refuse(1, &name, "its lookup_options are no mapping, which Puppet refuses");
+                import.refuse(1, &name, "its lookup_options are not a mapping, which Puppet refuses");
                 vec![]
             }
         };
@@ -315,7 +321,8 @@ impl File {
     }
 }
 
-/// The first document of a file, and the order of its `lookup_options`. Of several patterns the first one counts.
+/// Collects the first document of a data file and the order of its `lookup_options`, which matters because the first
+/// matching pattern wins.
 #[derive(Default)]
 struct Data {
     first: Option<Value>,
@@ -340,7 +347,7 @@ impl Sink for Data {
     }
 }
 
-/// The names of the files below each directory of data.
+/// Relative paths of all files in each data directory.
 type Names = BTreeMap<PathBuf, BTreeSet<String>>;
 
 fn directories(import: &mut Import<'_>, levels: &Levels) -> Result<Names, ImportError> {
@@ -360,7 +367,7 @@ fn directories(import: &mut Import<'_>, levels: &Levels) -> Result<Names, Import
     Ok(names)
 }
 
-/// Returns the names of all files below a directory. As Puppet does, it follows links.
+/// Lists all files under a directory recursively, following symbolic links as Puppet does.
 fn files(directory: &Path) -> Result<BTreeSet<String>, ImportError> {
     let (mut open, mut files, mut entries) = (vec![String::new()], BTreeSet::new(), 0);
     while let Some(start) = open.pop() {

@@ -1,4 +1,4 @@
-//! Reads `hiera.yaml` of version 5, and reports the levels that the import cannot read.
+//! Parses a version 5 `hiera.yaml` into levels, and reports those that the import does not support.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -9,28 +9,29 @@ use crate::import::{HieraOptions, Import, ImportError};
 use crate::yaml::{Dialect, parse_as};
 
 pub(super) const HIERARCHY: &str = "Hiera configuration";
-/// Most paths of a hierarchy. Each needs a priority of its own.
+/// Maximum number of paths in a hierarchy. Each needs a distinct profile priority.
 pub(super) const LEVELS_MAX: usize = 1_000;
 const BACKEND_KEYS: [&str; 4] = ["data_hash", "lookup_key", "data_dig", "hiera3_backend"];
 const OTHER_KEYS: [&str; 10] =
     ["name", "datadir", "options", "path", "paths", "glob", "globs", "mapped_paths", "uri", "uris"];
 
-/// One path of the hierarchy.
+/// One path or glob of a Hiera hierarchy.
 pub(super) struct Level {
-    /// The place of its entry in the hierarchy. Puppet merges the files of an entry first, and then the entries.
+    /// Index of the `hierarchy` entry that contains this path. Puppet merges the files within an entry first, then the
+    /// entries.
     pub(super) entry: usize,
-    /// The number of paths in its entry; `None` for globs, where the files count.
+    /// Number of paths in the same entry; `None` for globs, where the number of matching files is used instead.
     pub(super) paths: Option<usize>,
     pub(super) directory: PathBuf,
-    /// The names of its files below the directory.
+    /// Template for the level's file names, relative to `directory`.
     pub(super) template: Template,
     pub(super) is_json: bool,
 }
 
-/// The paths of a hierarchy, highest first.
+/// All levels of a Hiera hierarchy, highest priority first.
 pub(super) struct Levels {
     pub(super) all: Vec<Level>,
-    /// The number of entries, with those that are not read.
+    /// Number of `hierarchy` entries, including unsupported ones.
     pub(super) entries: usize,
 }
 
@@ -40,7 +41,7 @@ pub(super) fn read(import: &mut Import<'_>, text: &str) -> Result<Levels, Import
         .next()
         .map(|document| document.value);
     let hiera =
-        hiera.filter(Value::is_object).ok_or_else(|| import.not_that(HIERARCHY, "it is no mapping"))?;
+        hiera.filter(Value::is_object).ok_or_else(|| import.not_that(HIERARCHY, "it is not a mapping"))?;
     let usual = json!([{"name": "Common", "path": "common.yaml"}]);
     let entries = hiera.get("hierarchy").unwrap_or(&usual).as_array();
     let Some(entries) = entries.filter(|entries| entries.iter().all(Value::is_object)) else {
@@ -112,9 +113,11 @@ fn of_entry(import: &Import<'_>, at: usize, entry: &Value, defaults: &Value) -> 
         .collect())
 }
 
-/// Returns the directory of a level, and the start of its paths if `datadir` has variables.
+/// Returns a level's data directory and, if `datadir` contains variables, the part of it to prefix to the level's
+/// paths.
 ///
-/// The import reads no absolute directory by itself. It may hold secrets, and every node would get them.
+/// An absolute `datadir` is never read implicitly, because it may contain secrets that would then be replicated to
+/// every node.
 fn directory(import: &Import<'_>, datadir: &str) -> Result<(PathBuf, String), String> {
     let beside = Path::new(import.name).parent().unwrap_or(Path::new(""));
     let data = &import.options.hiera.data;

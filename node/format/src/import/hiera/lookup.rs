@@ -1,7 +1,8 @@
-//! Looks a key up for one node, as `puppet lookup` does with this hierarchy alone.
+//! Looks up a key for one node, as `puppet lookup` would with only this hierarchy.
 //!
-//! The table of nodes may lack a variable. If it chooses between files, the lookup stops and asks for its value. If a
-//! text mentions it, it is empty as in Puppet, and the lookup notes a doubt.
+//! A variable may be missing from the node table. If it selects between files, the lookup stops and returns the
+//! variable's name, so that the caller can try each value. If it is only interpolated, it is empty, as in Puppet, and
+//! the lookup records a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,23 +13,24 @@ use super::merge::{Rule, Strategy};
 use super::template::variable;
 use crate::yaml::UNKEPT;
 
-/// Most lookups within each other.
+/// Maximum depth of recursive lookups.
 const DEPTH_MAX: usize = 32;
-/// Most bytes that the interpolations of one key may produce. A few lines of them could fill the memory.
+/// Maximum number of bytes that the interpolations of one key may produce, because a few lines can expand
+/// exponentially.
 const WORK_BYTES_MAX: usize = 8 << 20;
-/// Bytes that an interpolation counts beside its result.
+/// Fixed cost of each interpolation, in bytes, counted against the limit in addition to its result.
 const INTERPOLATION_BYTES: usize = 256;
-/// Most values within each other, across lookups. A resource must stay below the 128 levels that serde_json reads.
+/// Maximum nesting depth of values, across lookups. A resource must stay below serde_json's limit of 128 levels.
 const NESTING_MAX: usize = 96;
 
-/// The claims that are decided. `None` is a value for which there is no file.
+/// The claim values assumed for a lookup. `None` represents any value that matches no data file.
 pub(super) type Claims<'l> = BTreeMap<&'l str, Option<&'l str>>;
 
-/// Why a lookup has no result.
+/// Reason why a Hiera lookup ended without a result.
 pub(super) enum Stop<'l> {
-    /// The result depends on this claim.
+    /// The result depends on this claim, for which no value has been assumed yet.
     Claim(&'l str),
-    /// The import cannot give the value, for this reason.
+    /// The value cannot be imported, for the given reason.
     Refused(String),
 }
 
@@ -38,16 +40,16 @@ impl From<String> for Stop<'_> {
     }
 }
 
-/// One lookup, with those that its interpolations cause.
+/// State of one Hiera lookup, including the nested lookups that its interpolations trigger.
 pub(super) struct Lookup<'l, 'a> {
     layers: &'l Layers,
-    /// The layers that the node may read, highest first.
+    /// Indices of the layers that can apply to the node, highest priority first.
     read: &'a [usize],
     variable: &'a dyn Fn(&str) -> Option<&'a str>,
     claims: &'a Claims<'l>,
-    /// Why the real node may get another value.
+    /// Reasons why Puppet might return a different value on the real node.
     pub(super) doubts: BTreeSet<String>,
-    /// The keys whose lookup is under way.
+    /// Stack of the keys currently being looked up, for cycle detection.
     open: Vec<String>,
     nesting: usize,
     work_bytes: usize,
@@ -83,7 +85,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         found
     }
 
-    /// Returns whether the node reads a layer.
+    /// Returns whether `layer` applies under the assumed claims, or the claim that must be decided first.
     pub(super) fn reads(&self, layer: &'l Layer) -> Result<bool, Stop<'l>> {
         let decided = |name: &str| self.claims.get(name).copied();
         if layer.claims.iter().any(|(name, value)| decided(name).is_some_and(|own| own != Some(value))) {
@@ -96,9 +98,10 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
             .map_or(Ok(true), |name| Err(Stop::Claim(name)))
     }
 
-    /// Returns the strategy of a key. An entry for the key goes before the first pattern that matches it.
+    /// Returns the merge strategy for `key`. An exact `lookup_options` entry takes precedence over the first matching
+    /// pattern.
     ///
-    /// Patterns of lower layers come first. Of equal entries the highest counts.
+    /// Patterns of lower layers are tried first. If several layers define the same entry, the highest wins.
     pub(super) fn strategy(&self, key: &str) -> Result<&'l Strategy, Stop<'l>> {
         let mut covering: Vec<&'l Rule> = vec![];
         for layer in self.read.iter().rev().map(|at| &self.layers.all[*at]) {
@@ -144,7 +147,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         Ok(strategy.of(Vec::from_iter(of_hierarchy), 3)?)
     }
 
-    /// Replaces each `%{…}` in the texts and keys of a value.
+    /// Expands every `%{…}` in the strings and keys of a value.
     pub(super) fn interpolate(&mut self, value: &Value) -> Result<Value, Stop<'l>> {
         if self.nesting >= NESTING_MAX {
             return Err(format!("its lookups nest values more than {NESTING_MAX} deep").into());
@@ -215,7 +218,7 @@ impl<'l: 'a, 'a> Lookup<'l, 'a> {
         Value::from(known.unwrap_or_default())
     }
 
-    /// Looks up a key that may go on into its value, as in `servers.0`.
+    /// Looks up a dotted key such as `servers.0`, whose later segments index into the value.
     fn dotted(&mut self, written: &str) -> Result<Value, Stop<'l>> {
         let segments = segments(written).ok_or_else(|| format!("Puppet refuses the key {written:?}"))?;
         let mut found = self.key(segments[0])?;
@@ -271,7 +274,7 @@ fn segments(key: &str) -> Option<Vec<&str>> {
     }
 }
 
-/// Prints a value within a text, as Ruby does.
+/// Formats a value for interpolation into a string, as Ruby would.
 fn printed(value: &Value) -> Result<String, String> {
     let is_plain = |text: &str| text.chars().all(|c| matches!(c, ' '..='~') && !"#\"\\".contains(c));
     let element = |item: &Value| match item {

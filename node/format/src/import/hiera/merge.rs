@@ -1,6 +1,6 @@
-//! Puppet's merge strategies, and the `lookup_options` that choose them.
+//! Puppet's merge strategies, and the `lookup_options` that select them.
 //!
-//! The rules are those of Puppet 7.23 and its gem `deep_merge` 1.1, oddities included.
+//! Behaviour matches Puppet 7.23 and its `deep_merge` 1.1 gem, including their quirks.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -11,38 +11,39 @@ use serde_json::Value;
 /// An entry of `lookup_options`.
 pub(super) struct Rule {
     pub(super) key: String,
-    /// The keys that it covers, if it begins with `^`.
+    /// The compiled regular expression, if `key` starts with `^`.
     pub(super) pattern: Option<Regex>,
-    /// The strategy, or why the keys cannot be imported.
+    /// The merge strategy, or the reason why matching keys cannot be imported.
     pub(super) strategy: Result<Strategy, String>,
 }
 
-/// How the values of one key from several files become one.
+/// Hiera merge strategy: how one key's values from several files are combined.
 pub(super) enum Strategy {
-    /// The highest value wins.
+    /// The value with the highest priority wins.
     First,
-    /// All values form one flat list without duplicates, the highest first.
+    /// Values are flattened into one list without duplicates, highest priority first.
     Unique,
-    /// Maps merge by their first level.
+    /// Maps are merged at the top level only.
     Hash,
-    /// Maps merge at every level, and lists unite.
+    /// Maps are merged recursively, and lists are combined by union.
     Deep(Deep),
 }
 
 #[derive(Default)]
 pub(super) struct Deep {
-    /// The text that marks what to remove, and its pattern.
+    /// The `knockout_prefix`, which marks values to remove, and its compiled pattern.
     knockout: Option<(String, Regex)>,
     sorts: bool,
     merges_hash_arrays: bool,
 }
 
-/// How the two sides of a deep merge are related. The gem merges a new value with a flat copy of itself.
+/// Whether the two operands of a deep merge alias each other in Ruby. The `deep_merge` gem merges a new value with a
+/// shallow copy of itself, which affects the result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sides {
     Separate,
     Copies,
-    /// Both are one object, so a change of one is a change of the other.
+    /// Both operands are the same Ruby object, so mutating one mutates the other.
     Same,
 }
 
@@ -98,7 +99,8 @@ impl Strategy {
         if more().next().is_some() { Err(refused()) } else { Ok(plain) }
     }
 
-    /// Merges the values that Puppet found in some of `places` places, highest first.
+    /// Merges the values in `found`, highest priority first. `locations` is the number of locations that Puppet
+    /// searched, which affects the `unique` strategy.
     pub(super) fn of(&self, found: Vec<Value>, places: usize) -> Result<Option<Value>, String> {
         let mut found = found.into_iter();
         let first = match (self, found.next()) {
@@ -214,7 +216,8 @@ impl Deep {
         Ok(merged)
     }
 
-    /// Removes marked elements from a list while it walks the list, as the gem does. That loses other elements too.
+    /// Removes knocked-out elements while iterating over the list, reproducing a quirk of the `deep_merge` gem that can
+    /// drop other elements too.
     fn knock_out_within(&self, mut items: Vec<Value>) -> Vec<Value> {
         let (mut read, mut kept) = (0, 0);
         while let Some(item) = items.get(read).cloned() {
@@ -233,7 +236,7 @@ impl Deep {
         items
     }
 
-    /// Returns the JSON of the text that a marked text removes.
+    /// If `value` is a string with the knockout prefix, returns the JSON of the string that it removes.
     fn knocked_out(&self, value: &Value) -> Option<String> {
         let (text, (_, pattern)) = value.as_str().zip(self.knockout.as_ref())?;
         Some(pattern.replace_all(text, ""))
@@ -255,7 +258,7 @@ fn unique(mut items: Vec<Value>) -> Vec<Value> {
     items
 }
 
-/// Sorts texts or numbers. Ruby compares neither one with the other, nor maps.
+/// Sorts a list of only strings or only numbers. Fails on other lists, whose elements Ruby cannot compare.
 fn sort(items: &mut [Value]) -> Result<(), String> {
     if items.iter().all(Value::is_string) {
         items.sort_by(|a, b| a.as_str().cmp(&b.as_str()));

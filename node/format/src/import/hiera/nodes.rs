@@ -1,4 +1,4 @@
-//! The table of nodes: their names, and the variables that Puppet would know of them.
+//! The node table of a Hiera import: each Puppet node's name and facts.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +11,18 @@ use crate::import::labels::{latin, marked};
 use crate::import::table::{Table, normal};
 use crate::import::{Import, ImportError, source};
 
-/// Variables that hold the name of a node, its part before the first dot, and the rest. All are in normal form.
+/// Normalised names of the Puppet variables that contain a node's full name, its host name and its domain.
 const WHOLE_NAME: [&str; 5] = ["fqdn", "networkingfqdn", "clientcert", "trustedcertname", "certname"];
 const HOST: [&str; 3] = ["hostname", "networkinghostname", "trustedhostname"];
 const DOMAIN: [&str; 3] = ["domain", "networkingdomain", "trusteddomain"];
-/// Other usual headings for the names of nodes.
+/// Other common CSV headers for the node name column.
 const HEADINGS: [&str; 5] = ["name", "node", "nodename", "host", "hostname"];
 
-/// All nodes that become sites.
+/// The parsed node table. Each row becomes a site.
 pub(super) struct Nodes {
-    /// The place of each column, by its normal name.
+    /// Index of each column, by normalised name.
     columns: BTreeMap<String, usize>,
-    /// The label of each column; `None` for the names.
+    /// Label key for each column; `None` for the name column and for columns that cannot be labels.
     keys: Vec<Option<String>>,
     name: usize,
     pub(super) all: Vec<Node>,
@@ -38,9 +38,9 @@ pub(super) struct Node {
 pub(super) enum Source<'n> {
     /// The name of the node.
     Name,
-    /// A column, which is this label.
+    /// A node table column, which becomes the label with this key.
     Label(&'n str),
-    /// The table lacks it, so a site has to report it.
+    /// A claim that the site must report, because the node table has no such column.
     Claim,
 }
 
@@ -108,7 +108,8 @@ impl Nodes {
         }
     }
 
-    /// Returns the value of a variable for a node, if the table tells it. An empty cell is a variable that is not set.
+    /// Returns a node's value for a variable, if the node table provides it. An empty cell means that the variable is
+    /// unset.
     pub(super) fn value<'n>(&self, node: &'n Node, variable: &str) -> Option<&'n str> {
         let (normal, name) = (normal(variable), node.cells[self.name].as_str());
         match self.columns.get(&normal) {
@@ -154,7 +155,10 @@ fn is_name(normal: &str) -> bool {
     WHOLE_NAME.contains(&normal) || HEADINGS.contains(&normal)
 }
 
-/// Returns the column with the names. It is the first, unless that is a variable or has gaps, and another says "name".
+/// Returns the index of the node name column: the one given by `--id-column`, or else the first.
+///
+/// Another column wins if its header identifies a full node name. A generic header such as "name" wins only if the
+/// first column is a hierarchy variable or has empty or duplicate cells.
 fn name_column(
     told: Option<&str>,
     table: &Table<'_>,
@@ -176,14 +180,15 @@ fn name_column(
     Ok(named.filter(|_| !is_name(&headings[first])).unwrap_or(first))
 }
 
-/// Converts text to a name. Every character that a name cannot contain becomes a dash.
+/// Converts a string to a resource name: lower-case ASCII, with a dash for every other character.
 pub(super) fn name_of(text: &str) -> String {
     let text = deunicode::deunicode(text);
     let name = text.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' });
     name.collect::<String>().trim_matches('-').to_owned()
 }
 
-/// Returns a value as a label. Puppet tells all spellings apart, so each gets a label of its own.
+/// Converts a string to a label value. Invalid ones get a hash suffix, so that values that differ in Puppet stay
+/// distinct.
 pub(super) fn label_value(text: &str) -> String {
     if check_label_value(text).is_ok() { text.to_owned() } else { marked(text) }
 }

@@ -1,4 +1,5 @@
-//! Hands over a Profile for each layer of many nodes, and for each node its Site and what corrects the profiles.
+//! Emits the resources of a Hiera import: a Profile for each shared layer and, for each node, a Site and the Overrides
+//! needed to match Puppet's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +16,11 @@ use super::values::{Shape, difference, escaped, is_large, laid_over, literal, pa
 use crate::import::{Import, ImportError, LIKE_LABEL, some_of};
 use crate::yaml::UNKEPT;
 
-/// Distance in priority between two levels, if the hierarchy is short enough.
+/// Priority gap between adjacent levels, used if the hierarchy is short enough.
 const PRIORITY_STEP: usize = 10;
-/// Most combinations of claims that are examined for one key of one node.
+/// Maximum number of claim combinations examined for one key of one node.
 const CASES_MAX: usize = 1_000;
-/// Longest name of a profile before its mark and the number of its part.
+/// Maximum length of a shortened profile name, before its hash suffix and part number.
 const STEM_BYTES_MAX: usize = 50;
 
 pub(super) fn emit(import: &mut Import<'_>, layers: &Layers, nodes: &Nodes) -> Result<(), ImportError> {
@@ -34,12 +35,13 @@ pub(super) fn emit(import: &mut Import<'_>, layers: &Layers, nodes: &Nodes) -> R
     Ok(())
 }
 
-/// What the profiles hold.
+/// The values of the Profiles generated from a hierarchy's layers.
 struct Profiles<'l> {
     layers: &'l Layers,
-    /// For each layer its encoded values. The layer of a single node has none.
+    /// For each layer, its values encoded with merge markers. Empty for a node-specific layer.
     values: Vec<Map<String, Value>>,
-    /// For each layer the keys that a profile may not give exactly.
+    /// For each layer, the keys for which merging profiles may differ from Puppet, and which are therefore checked per
+    /// node.
     special: Vec<Vec<&'l str>>,
 }
 
@@ -69,7 +71,7 @@ impl<'l> Profiles<'l> {
         let mut profiles = Self { layers, values: vec![], special: vec![] };
         for (layer, plain) in layers.all.iter().zip(&plain) {
             let encoded = plain.iter().map(|(key, (value, depth))| {
-                // A large map has to merge, because several profiles share it.
+                // A large map must be merged key by key, because it is split across several profiles.
                 let depth = if large.contains(key) { usize::MAX } else { *depth };
                 (
                     (*key).clone(),
@@ -103,7 +105,7 @@ impl<'l> Profiles<'l> {
                 .zip(&self.values)
                 .filter(|(layer, _)| !layer.is_of_node && !self.layers.files[layer.file].is_broken)
         };
-        // The files of one glob take a place each.
+        // Each file that a glob matches needs its own priority.
         let mut places = vec![1; self.layers.levels.all.len()];
         of_many().for_each(|(layer, _)| places[layer.level] = places[layer.level].max(layer.rank + 1));
         let total: usize = places.iter().sum();
@@ -143,7 +145,7 @@ impl<'l> Profiles<'l> {
     }
 }
 
-/// Returns the values of a layer that hold for all its nodes, each with the depth to which its maps merge.
+/// Returns the values of a layer that are the same for all its nodes, each with the depth to which its maps are merged.
 fn plain_values<'l>(
     layers: &'l Layers,
     layer: &'l Layer,
@@ -172,7 +174,7 @@ fn plain_values<'l>(
     layers.files[layer.file].keys.iter().map(entry).collect()
 }
 
-/// Interpolates a value, and leaves out the entries that need more variables.
+/// Interpolates a value, omitting the entries that depend on unknown variables.
 fn certain<'l: 'a, 'a>(value: &Value, new: &dyn Fn() -> Lookup<'l, 'a>) -> Option<Value> {
     let mut lookup = new();
     match (lookup.interpolate(value), value) {
@@ -185,18 +187,18 @@ fn certain<'l: 'a, 'a>(value: &Value, new: &dyn Fn() -> Lookup<'l, 'a>) -> Optio
     }
 }
 
-/// A claim with its value, or with the values that it does not have.
+/// A condition on a claim: it equals a value (`Ok`), or is none of the listed values (`Err`).
 type Term<'l> = (&'l str, Result<&'l str, Vec<&'l str>>);
-/// What to write for a key under each combination of claims. The combinations exclude each other.
+/// The override value for a key under each of several mutually exclusive sets of claim conditions.
 type Cases<'l> = Vec<(Vec<Term<'l>>, Option<Value>)>;
 
-/// The sites so far.
+/// Emits the Site and Overrides of each node, and accumulates state across nodes.
 struct Sites<'l> {
     profiles: &'l Profiles<'l>,
     nodes: &'l Nodes,
-    /// The first site with each set of corrections that depend on claims, by its hash.
+    /// For each distinct set of claim-dependent overrides, keyed by hash, the first site that needed it.
     alike: BTreeMap<String, &'l str>,
-    /// By key and reason, the first site and the number of sites that do not get the key exactly.
+    /// Keys that could not be imported exactly, by key and reason: the first affected site and the number affected.
     inexact: BTreeMap<(&'l str, String), (&'l str, usize)>,
 }
 
@@ -245,7 +247,8 @@ impl<'l> Sites<'l> {
         emit_override(import, &format!("{}.hiera", node.site), &json!({"reason": reason}), own);
     }
 
-    /// Hands over the corrections that depend on claims, unless an earlier site has the same. Returns the first such site.
+    /// Emits a site's claim-dependent Overrides, unless an earlier site has identical ones. Returns the first site with
+    /// this set.
     fn like(
         &mut self,
         import: &mut Import<'_>,
@@ -272,20 +275,21 @@ impl<'l> Sites<'l> {
     }
 }
 
-/// The search for the corrections of one key at one node.
+/// Search over claim values for the overrides that one key needs on one node.
 struct Search<'l, 'a> {
     profiles: &'l Profiles<'l>,
     nodes: &'l Nodes,
     node: &'l Node,
     read: &'a [usize],
     key: &'l str,
-    /// Why the key is not exact.
+    /// Reasons why the key cannot be imported exactly.
     reasons: BTreeSet<String>,
     cases: usize,
 }
 
 impl<'l> Search<'l, '_> {
-    /// Tries each value of a claim as soon as the result depends on it.
+    /// Computes the override for each relevant combination of claims, branching on a claim only when the result depends
+    /// on it.
     fn cases(&mut self, claims: &Claims<'l>) -> Cases<'l> {
         self.cases += 1;
         let claim = match self.correction(claims) {
@@ -319,7 +323,7 @@ impl<'l> Search<'l, '_> {
         branches.flat_map(under).collect()
     }
 
-    /// Returns what turns the value of the profiles into that of Puppet.
+    /// Returns the override value that turns the merged profiles' value into Puppet's, or `None` if none is needed.
     fn correction(&mut self, claims: &Claims<'l>) -> Result<Option<Value>, Stop<'l>> {
         let (layers, key, nodes, node) = (self.profiles.layers, self.key, self.nodes, self.node);
         let variable = |name: &str| nodes.value(node, name);
@@ -370,7 +374,7 @@ fn selector(nodes: &Nodes, layer: &Layer) -> Value {
                 absent.push(json!({"key": key, "operator": "DoesNotExist"}))
             }
             Source::Label(key) => selector["matchLabels"][key] = json!(label_value(value)),
-            Source::Name | Source::Claim => unreachable!("labels alone choose a layer of many nodes"),
+            Source::Name | Source::Claim => unreachable!("a shared layer is selected by labels only"),
         }
     }
     let claims =

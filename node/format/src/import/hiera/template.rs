@@ -1,22 +1,22 @@
-//! Paths of a hierarchy with their variables and wildcards, and the file names that they match.
+//! Path templates of a Hiera hierarchy, with variables and wildcards, and matching of file names against them.
 //!
 //! Wildcards are those of Ruby's `Dir.glob`: `*`, `**/`, `?`, `[a-z]` and `{a,b}`. None matches a leading dot.
 
 use std::collections::BTreeMap;
 
-/// Most steps of one match. Variables side by side can divide a name in many ways.
+/// Maximum number of backtracking steps per match. Adjacent variables can split a name in many ways.
 const STEPS_MAX: usize = 10_000;
-/// Most globs that the braces of one glob stand for.
+/// Maximum number of alternatives that one glob's braces may expand to.
 const ALTERNATIVES_MAX: usize = 1_000;
 
-/// Values of variables, by the names that [`variable`] gives.
+/// Variable values, keyed by the canonical names that [`variable`] returns.
 pub(super) type Bindings = BTreeMap<String, String>;
 
-/// A path or a glob without braces.
+/// A parsed Hiera path or glob, after brace expansion.
 #[derive(Clone)]
 pub(super) struct Template {
     pieces: Vec<Piece>,
-    /// The variable of `mapped_paths`. Without a value there is no path.
+    /// The list variable of `mapped_paths`. If it is unset, the template matches no file.
     pub(super) list: Option<String>,
 }
 
@@ -30,7 +30,8 @@ enum Piece {
     Class(String),
 }
 
-/// Returns one name for all spellings of a variable: `::os.family`, `facts.os.family` and `facts."os".family`.
+/// Returns the canonical name of a variable, which is the same for `::os.family`, `facts.os.family` and
+/// `facts."os".family`.
 pub(super) fn variable(written: &str) -> String {
     let bare = written.trim().trim_start_matches("::").replace(['"', '\''], "");
     bare.strip_prefix("facts.").unwrap_or(&bare).to_owned()
@@ -81,7 +82,8 @@ impl Template {
         Ok(Self { pieces, list: None })
     }
 
-    /// Makes the path of `mapped_paths`. A cell holds one value, so the list stands for its one element.
+    /// Converts the template for `mapped_paths` by substituting `list` for the loop variable `each`. A node table cell
+    /// has one value, so the list is treated as having one element.
     pub(super) fn mapped(mut self, each: &str, list: &str) -> Self {
         let each = Piece::Variable(variable(each));
         self.pieces
@@ -97,7 +99,7 @@ impl Template {
             .filter_map(|piece| if let Piece::Variable(name) = piece { Some(name.as_str()) } else { None })
     }
 
-    /// Puts values in the place of variables.
+    /// Substitutes the `known` values for their variables.
     pub(super) fn with(&self, known: &Bindings) -> Self {
         let mut pieces = vec![];
         for piece in &self.pieces {
@@ -107,12 +109,12 @@ impl Template {
         Self { pieces, list: self.list.clone() }
     }
 
-    /// Returns the text with which all matching names begin.
+    /// Returns the literal prefix shared by all matching file names.
     pub(super) fn start(&self) -> &str {
         if let Some(Piece::Text(text)) = self.pieces.first() { text } else { "" }
     }
 
-    /// Returns all values of the variables with which the template gives a name. Each lies within one directory's name.
+    /// Returns every assignment of variables under which the template matches `name`. A variable never matches a `/`.
     pub(super) fn bindings(&self, name: &str) -> Vec<Bindings> {
         let (mut open, mut found) = (vec![(0, 0, Bindings::new())], vec![]);
         for _ in 0..STEPS_MAX {
@@ -136,7 +138,7 @@ impl Template {
 }
 
 impl Piece {
-    /// Returns the numbers of bytes that the piece can match at a place of a name.
+    /// Returns the possible lengths, in bytes, of this token's match at offset `at` of `name`.
     fn lengths(&self, name: &str, at: usize, bound: &Bindings) -> Vec<usize> {
         let rest = &name[at..];
         let part = rest.split('/').next().unwrap_or_default();
@@ -160,7 +162,7 @@ impl Piece {
     }
 }
 
-/// Appends a piece. Texts join, and an empty directory between two slashes is none.
+/// Appends a token, concatenating adjacent literals and collapsing repeated slashes.
 fn push(pieces: &mut Vec<Piece>, piece: Piece) {
     match (pieces.last_mut(), piece) {
         (_, Piece::Variable(name)) if name.is_empty() => {}
@@ -184,7 +186,7 @@ fn is_in(class: &str, c: char) -> bool {
     is_listed != listed.is_some()
 }
 
-/// Splits a glob at its first braces that belong to no variable.
+/// Splits a glob at its first `{a,b}` group into prefix, alternatives and suffix, skipping `%{…}` variables.
 fn braces(glob: &str) -> Option<(&str, Vec<&str>, &str)> {
     let (open, _) = glob.match_indices('{').find(|(at, _)| !glob[..*at].ends_with('%'))?;
     let (mut depth, mut start, mut inner) = (0, open + 1, vec![]);

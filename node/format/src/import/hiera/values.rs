@@ -1,4 +1,4 @@
-//! The form of Hiera's values in the layers of Driftless: what can be stored, markers, differences, and sizes.
+//! Converts Hiera values to Driftless layer values: filtering, merge markers, diffs, and splitting by size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,14 @@ use serde_json::{Map, Value, json};
 
 use crate::yaml::UNKEPT;
 
-/// Most bytes of the paths and values in one resource. A node stores each path once more, with its manager.
+/// Maximum total size of the paths and values in one emitted resource, in bytes. A node stores each path a second time,
+/// with its field manager.
 const PART_BYTES_MAX: usize = 96 << 10;
-/// Bytes that each value costs beside its path and its JSON.
+/// Estimated overhead per value, in bytes, in addition to its path and JSON.
 const VALUE_BYTES: usize = 24;
 
-/// Removes the entries of a value that no node may or can hold, and notes why. Returns `None` if that is all of it.
+/// Removes the parts of a value that must not or cannot be stored, such as secrets, and adds why to `reasons`. Returns
+/// `None` if the whole value is removed.
 pub(super) fn storable(value: Value, reasons: &mut BTreeSet<String>) -> Option<Value> {
     match (value, reasons) {
         (Value::Object(map), reasons)
@@ -47,7 +49,7 @@ fn fault(value: &Value) -> Option<String> {
     }
 }
 
-/// Asks the schema about a value that may be too large, or a private key.
+/// Validates a value against the Profile schema if it might be too large or be a private key, and returns the error.
 fn refusal(value: &Value) -> Option<String> {
     match value {
         Value::Null | Value::Bool(_) => return None,
@@ -60,7 +62,7 @@ fn refusal(value: &Value) -> Option<String> {
     driftless_core::schema::validate("Profile", &profile).err()?.into_iter().next().map(|error| error.message)
 }
 
-/// The kinds of values that all profiles have at one path.
+/// Which types of value (map or other) occur at one path across all profiles.
 #[derive(Default)]
 pub(super) struct Shape {
     has_map: bool,
@@ -77,7 +79,8 @@ impl Shape {
         }
     }
 
-    /// Encodes a value whose maps merge down to a depth. Resolution refuses a map above another kind without `$replace`.
+    /// Encodes a value so that its maps merge down to `depth` levels. Adds `$replace` where maps and other types share
+    /// a path, because resolution would otherwise reject the conflict.
     pub(super) fn encode(&self, value: &Value, depth: usize) -> Value {
         match value {
             Value::Object(map) if depth > 0 && !self.has_other => map
@@ -90,7 +93,7 @@ impl Shape {
     }
 }
 
-/// Lays an encoded value over a plain one, as resolution does.
+/// Merges a value with markers over a plain value, as configuration resolution does.
 pub(super) fn laid_over(lower: Option<Value>, encoded: &Value) -> Option<Value> {
     match encoded {
         Value::Object(map) if map.contains_key(DELETE) => None,
@@ -109,9 +112,10 @@ pub(super) fn laid_over(lower: Option<Value>, encoded: &Value) -> Option<Value> 
     }
 }
 
-/// Returns the encoded value that turns one value into another; `None` if there is nothing to write.
+/// Returns the override, with markers, that turns `from` into `to`, or `None` if none is needed.
 ///
-/// It writes the paths of `pinned` even where both agree, so that these stay the node's own when a profile changes.
+/// Paths in `pinned` are included even where both agree, so that node-specific values survive a later change to a
+/// profile.
 pub(super) fn difference(from: Option<&Value>, to: Option<&Value>, pinned: Option<&Value>) -> Option<Value> {
     match (from, to) {
         (from, to) if from == to && pinned.is_none() => None,
@@ -143,7 +147,7 @@ pub(super) fn literal(value: &Value) -> Value {
     }
 }
 
-/// Encodes a value for a profile, which reads variables. Text that looks like a variable stays literal.
+/// Escapes `${` in strings, so that a profile does not interpret it as a variable reference.
 pub(super) fn escaped(value: Value) -> Value {
     match value {
         Value::String(text) => Value::String(text.replace("${", "$${")),
@@ -167,9 +171,10 @@ fn bytes(path_bytes: usize, value: &Value) -> usize {
     }
 }
 
-/// Divides a tree into trees that each fit a resource, and that share no value.
+/// Splits a tree into disjoint trees that each fit in one resource.
 ///
-/// The hash of a path chooses its part. So a later import moves no value between parts, until their number doubles.
+/// Values are assigned by the hash of their path, so a later import does not move them between parts unless the number
+/// of parts doubles.
 pub(super) fn parts(tree: Map<String, Value>) -> Vec<Map<String, Value>> {
     let total: usize = tree.iter().map(|(key, value)| bytes(key.len(), value)).sum();
     if total <= PART_BYTES_MAX {
@@ -195,7 +200,7 @@ pub(super) fn parts(tree: Map<String, Value>) -> Vec<Map<String, Value>> {
     parts.into_iter().map(|part| if let Value::Object(part) = part { part } else { Map::new() }).collect()
 }
 
-/// A value that stays whole in one part.
+/// A subtree that is assigned to one resource as a unit.
 struct Piece {
     path: Vec<String>,
     value: Value,

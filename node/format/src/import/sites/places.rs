@@ -1,7 +1,8 @@
-//! Finds the country, the state and the region of a store in the mapping's countries.
+//! Infers a site's country, state and region from its address, using the mapping's country rules.
 //!
-//! A code such as `WA` alone tells no country. Rows without a country get one from a postal code or a state's name.
-//! Codes count only if half of the table's states are of that country, and one of them is of no other.
+//! A state code such as `WA` is ambiguous, so a row without a country gets one from its postal code or full state name.
+//! Codes are used only if at least half of such rows have a state of that country, and at least one of them identifies
+//! the country unambiguously.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,14 @@ use regex::Regex;
 use crate::import::labels::latin;
 use crate::import::mapping::Mapping;
 
-/// What a row says about its place.
+/// The address fields of one CSV row.
 pub(super) struct Address<'r> {
     pub(super) country: &'r str,
     pub(super) states: Vec<&'r str>,
     pub(super) postal_code: &'r str,
 }
 
-/// What the mapping knows of an address.
+/// The country, state and region inferred from an address.
 #[derive(Default)]
 pub(super) struct Place<'m> {
     pub(super) country: Option<&'m str>,
@@ -27,7 +28,7 @@ pub(super) struct Place<'m> {
     pub(super) region: Option<&'m str>,
 }
 
-/// The countries of a mapping, and what one table shows of them.
+/// Resolves addresses using a mapping's country rules and statistics from the first pass over a table.
 pub(super) struct Places<'m> {
     countries: Vec<Country<'m>>,
     given: Option<&'m str>,
@@ -39,11 +40,11 @@ struct Country<'m> {
     code: &'m str,
     region: Option<&'m str>,
     postal_code: Option<Regex>,
-    /// States by the Latin form of their codes and names.
+    /// The country's states, keyed by the slugs of their codes and names.
     states: BTreeMap<String, State<'m>>,
-    /// The number of open rows with one of its states.
+    /// Number of rows without a country whose state belongs to this country.
     rows: usize,
-    /// Whether the table is about this country.
+    /// Whether the table is inferred to cover this country, so that a state code alone identifies it.
     is_of_table: bool,
 }
 
@@ -54,7 +55,7 @@ struct State<'m> {
     sign: Sign,
 }
 
-/// How well a spelling of a state tells its country.
+/// How strongly a way of writing a state identifies its country, weakest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Sign {
     SharedCode,
@@ -93,7 +94,7 @@ impl<'m> Places<'m> {
         Self { countries: countries.collect(), given, open_rows: 0 }
     }
 
-    /// Takes a row of the first pass.
+    /// Records one row's address during the first pass.
     pub(super) fn learn(&mut self, address: &Address<'_>) {
         let is_elsewhere =
             |country: &Country<'_>| country.has_postal_code(address) && country.state(address).is_none();
@@ -110,7 +111,7 @@ impl<'m> Places<'m> {
         }
     }
 
-    /// Ends the first pass.
+    /// Finishes the first pass by deciding which countries the table covers.
     pub(super) fn settle(&mut self) {
         self.countries
             .iter_mut()

@@ -1,4 +1,4 @@
-//! A sample of each format, saved in each encoding, line end and layout. All forms of a sample give the same resources.
+//! Tests that a sample of each format imports identically in every encoding, line ending and layout.
 
 use driftless_core::testing::random::{Random, seeds};
 
@@ -143,7 +143,7 @@ fn a_damaged_file_gives_valid_resources_or_a_message() {
     }
 }
 
-/// Writes each form to a file, imports it, and returns the number of forms.
+/// Imports each variant of a file, asserts that all give the same result, and returns their number.
 fn all_give_one_result(file: &str, forms: impl Iterator<Item = Vec<u8>>) -> usize {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("data")).unwrap();
@@ -175,7 +175,7 @@ fn all_give_one_result(file: &str, forms: impl Iterator<Item = Vec<u8>>) -> usiz
     count
 }
 
-/// Returns a text in each encoding, with each line end.
+/// Returns `text` in every combination of encoding and line ending.
 fn saved_as(text: &str) -> Vec<Vec<u8>> {
     let encoded = |text: String| {
         let marked = format!("\u{feff}{text}");
@@ -204,7 +204,7 @@ fn joined(rows: &Rows, separator: char) -> String {
         .collect()
 }
 
-/// Returns a table with what people put around its lines.
+/// Returns variants of a table with extra lines, such as titles and comments.
 fn around(plain: &str, s: char) -> Vec<String> {
     let (header, body) = plain.split_once('\n').unwrap();
     vec![
@@ -222,7 +222,7 @@ fn around(plain: &str, s: char) -> Vec<String> {
     ]
 }
 
-/// Returns the same cells in other spellings and places.
+/// Returns variants of a table with the same data in different spellings and positions.
 fn layouts(rows: &Rows) -> Vec<Rows> {
     let cells = |change: &dyn Fn(usize, &str) -> String| -> Rows {
         rows.iter().enumerate().map(|(at, row)| row.iter().map(|cell| change(at, cell)).collect()).collect()

@@ -1,4 +1,5 @@
-//! What an import of Hiera cannot give, and how it says so. `tests/suite/imported` compares the rest with Puppet.
+//! Tests of what a Hiera import cannot convert, and how it reports that. `tests/suite/imported` compares the rest with
+//! Puppet.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What the columns of stores become.
+//! Tests of the column mapping of site CSV imports.
 
 use super::*;
 
