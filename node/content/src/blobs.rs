@@ -1,13 +1,13 @@
-//! The store of blobs: files that are named by their digest.
+//! Content-addressed blob store: files named by their SHA-256 digest.
 //!
-//! | file | holds |
+//! | file | content |
 //! | --- | --- |
-//! | `NAMESPACE/HEX` | a blob that was synced and hashed before it got this name |
-//! | `NAMESPACE/HEX.part` | the start of a blob, from which a fetch goes on |
-//! | `NAMESPACE/NUMBER.push` | a running push; the next start removes it |
+//! | `NAMESPACE/HEX` | a complete blob, verified and fsynced before being renamed to this name |
+//! | `NAMESPACE/HEX.part` | a partial download, from which a fetch resumes |
+//! | `NAMESPACE/NUMBER.push` | a push in progress, deleted at the next start |
 //!
-//! The files are the whole state. A run hashes a blob again before it first reads it, and drops it if it is damaged.
-//! All calls wait for the disk.
+//! The files are the only persistent state. After each start, a blob is hashed again before its first read, and deleted
+//! if corrupt. All calls block on disk I/O.
 
 mod incoming;
 mod quota;
@@ -33,27 +33,27 @@ pub use upload::Upload;
 
 const PART: &str = "part";
 const PUSH: &str = "push";
-/// Linux's and macOS's code for a sector that cannot be read.
+/// The errno for an I/O error such as an unreadable sector, on Linux and macOS.
 const EIO: i32 = 5;
 
-/// The reason why the store did not take or give a blob.
+/// Error from reading or writing a blob.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// The store does not hold the blob, or has just dropped it as damaged.
+    /// The blob is not stored, or was just deleted because it is corrupt.
     #[error("this node does not hold it")]
     Missing,
-    /// The blob does not fit. The store keeps what a fetch has written.
+    /// The blob exceeds a quota, the size limit or the free disk space. A partial download is kept.
     #[error("{0}")]
     NoRoom(String),
-    /// The bytes are not those of the blob. The store has dropped them.
+    /// The data does not match the blob's digest or size, and has been discarded.
     #[error("{0}")]
     Wrong(String),
-    /// The disk failed. Other blobs are unchanged.
+    /// An I/O error occurred. Other blobs are unaffected.
     #[error("the disk fails: {0}")]
     Disk(#[source] io::Error),
 }
 
-/// The blobs of one node.
+/// A node's content-addressed blob store.
 pub struct Blobs {
     dir: PathBuf,
     limits: Limits,
@@ -65,13 +65,14 @@ pub struct Blobs {
 #[derive(Default)]
 struct Index {
     files: BTreeMap<(BlobId, Form), Entry>,
-    /// The blobs that releases name. The store removes nothing before it knows them.
+    /// Retention priority of each blob that a release references. `None` until the first plan; nothing is evicted
+    /// before then.
     claims: Option<BTreeMap<BlobId, Claim>>,
-    /// The blobs that manifests of repositories name, with the number of these manifests. They never give way.
+    /// Reference counts of the blobs that repository manifests reference. These blobs are never evicted.
     of_registry: BTreeMap<BlobId, u32>,
-    /// Bytes of `files`.
+    /// Total size of `files`, in bytes.
     used_bytes: u64,
-    /// Bytes of incoming blobs once they are whole, and how many of them are not written yet.
+    /// Total final size of the blobs being received, and the number of those bytes not yet written.
     incoming_bytes: u64,
     unwritten_bytes: u64,
     /// `None` at a node that serves one namespace, and therefore has no quotas.
@@ -91,17 +92,17 @@ enum Form {
 struct Entry {
     size: u64,
     written_ms: u64,
-    /// Since when no release names it, as far as this run has seen.
+    /// Time at which this process first found the blob unreferenced, in Unix milliseconds.
     unnamed_ms: Option<u64>,
-    /// When this run last hashed it.
+    /// Time at which this process last verified the blob's digest, in Unix milliseconds.
     checked_ms: Option<u64>,
     doubted_ms: Option<u64>,
-    /// Lock of the reader that hashes it, so that many readers hash it once.
+    /// Lock held while hashing the blob, so that concurrent readers verify it only once.
     checking: Arc<Mutex<()>>,
 }
 
 impl Blobs {
-    /// Opens the store in a directory, which it creates at the first blob.
+    /// Opens the blob store in `dir`, which is created when the first blob is written.
     pub fn open(dir: &Path, limits: Limits) -> io::Result<Self> {
         let parent = dir.parent().unwrap_or(dir).to_owned();
         let own = dir.to_owned();
@@ -109,7 +110,7 @@ impl Blobs {
         Self::open_on(dir, limits, move || Disk::of(&own).or_else(|_| Disk::of(&parent)))
     }
 
-    /// Opens the store with another measure of its disk.
+    /// Opens the blob store with a custom function for measuring disk space.
     pub fn open_on(
         dir: &Path,
         limits: Limits,
@@ -130,33 +131,33 @@ impl Blobs {
         })
     }
 
-    /// Returns the size of a blob that the store holds.
+    /// Returns the size of a complete blob, or `None` if it is not stored.
     pub fn size(&self, id: &BlobId) -> Option<u64> {
         self.index().whole(id).map(|entry| entry.size)
     }
 
-    /// Returns how many bytes an unfinished fetch has left.
+    /// Returns the number of bytes of a blob that an unfinished fetch has already downloaded.
     pub fn part_bytes(&self, id: &BlobId) -> u64 {
         self.index().files.get(&(id.clone(), Form::Part)).map_or(0, |entry| entry.size)
     }
 
-    /// Returns whether a release names a blob.
+    /// Returns whether any release references the blob.
     pub fn is_named(&self, id: &BlobId) -> bool {
         self.index().claims.as_ref().is_some_and(|claims| claims.contains_key(id))
     }
 
-    /// Returns whether a manifest of a repository names a blob.
+    /// Returns whether any repository manifest references the blob.
     pub fn is_held_for_registry(&self, id: &BlobId) -> bool {
         self.index().of_registry.contains_key(id)
     }
 
-    /// Returns the blobs that repositories name and the store lacks.
+    /// Returns the blobs that repository manifests reference but that are not stored.
     pub fn missing_for_registry(&self) -> Vec<BlobId> {
         let index = self.index();
         index.of_registry.keys().filter(|id| index.whole(id).is_none()).cloned().collect()
     }
 
-    /// Notes that one more manifest of a repository names a blob.
+    /// Increments a blob's count of references from repository manifests.
     pub(crate) fn hold(&self, id: BlobId) {
         let mut index = self.index();
         if index.whole(&id).is_none() {
@@ -165,7 +166,7 @@ impl Blobs {
         *index.of_registry.entry(id).or_default() += 1;
     }
 
-    /// Takes one [`Blobs::hold`] back.
+    /// Decrements the reference count that [`BlobStore::add_registry_ref`] incremented.
     pub(crate) fn release(&self, id: BlobId) {
         let mut index = self.index();
         if let btree_map::Entry::Occupied(mut held) = index.of_registry.entry(id) {
@@ -177,14 +178,15 @@ impl Blobs {
         }
     }
 
-    /// Notes that a client has deleted a blob from a repository.
+    /// Ends the grace period of a blob that a client has deleted from a repository.
     pub(crate) fn discard(&self, id: &BlobId) {
         self.end_grace(&mut self.index(), id);
     }
 
-    /// Makes a blob evictable as soon as nothing refers to it, so that a deletion frees quota at once.
+    /// Makes a blob evictable as soon as it is unreferenced, so that a deletion frees quota immediately.
     ///
-    /// The day of grace is for blobs whose manifest or release is still to come. [`Blobs::renew`] grants it again.
+    /// The one-day grace period exists for blobs whose manifest or release has not arrived yet. [`BlobStore::renew`]
+    /// restarts it.
     fn end_grace(&self, index: &mut Index, id: &BlobId) {
         let Some(entry) = index.whole_mut(id).filter(|entry| entry.written_ms > 0) else { return };
         entry.written_ms = 0;
@@ -195,7 +197,7 @@ impl Blobs {
         }
     }
 
-    /// Returns the namespaces of which the store has files.
+    /// Returns the namespaces that have files in the store.
     pub fn namespaces(&self) -> Vec<String> {
         let index = self.index();
         let mut namespaces: Vec<&str> = index.files.keys().map(|(id, _)| id.namespace()).collect();
@@ -214,7 +216,8 @@ impl Blobs {
             .collect()
     }
 
-    /// Opens a blob that this run has hashed, and returns its size too.
+    /// Opens a blob and returns the file and its size. Verifies the digest first, unless this process has already done
+    /// so.
     pub fn read(&self, id: &BlobId, now_ms: u64) -> Result<(File, u64), BlobError> {
         self.check(id, 0, now_ms)?;
         let size = self.size(id).ok_or(BlobError::Missing)?;
@@ -225,7 +228,7 @@ impl Blobs {
         }
     }
 
-    /// Returns the bytes of a manifest, which it hashes each time.
+    /// Reads a manifest into memory, verifying its digest on every call.
     pub fn read_manifest(&self, id: &BlobId, now_ms: u64) -> Result<Vec<u8>, BlobError> {
         let (file, size) = self.read(id, now_ms)?;
         if size > MANIFEST_BYTES_MAX {
@@ -236,7 +239,7 @@ impl Blobs {
         if Digest::of(&bytes) == id.digest { Ok(bytes) } else { Err(self.drop_damaged(id)) }
     }
 
-    /// Hashes a blob, unless this run has done so at `since_ms` or later. The store drops a damaged blob.
+    /// Verifies a blob's digest, unless this process has done so since `since_ms`. Deletes the blob if it is corrupt.
     pub fn check(&self, id: &BlobId, since_ms: u64, now_ms: u64) -> Result<(), BlobError> {
         let checking = Arc::clone(&self.index().whole(id).ok_or(BlobError::Missing)?.checking);
         let _turn = checking.lock().unwrap_or_else(PoisonError::into_inner);
@@ -245,7 +248,7 @@ impl Blobs {
         }
         match File::open(self.path(id, Form::Whole)).and_then(Digest::of_reader) {
             Ok((digest, _)) if digest == id.digest => {}
-            // A lack of open files or of memory says nothing about the blob.
+            // Running out of file descriptors or memory does not mean that the blob is corrupt.
             Err(error) if error.kind() != ErrorKind::NotFound && error.raw_os_error() != Some(EIO) => {
                 return Err(error.into());
             }
@@ -255,7 +258,8 @@ impl Blobs {
         Ok(())
     }
 
-    /// Hashes a blob that seems wrong to a reader, unless an earlier doubt did so at `since_ms` or later.
+    /// Re-verifies a blob that a reader suspects is corrupt, unless such a request already caused a check since
+    /// `since_ms`.
     pub fn doubt(&self, id: &BlobId, since_ms: u64, now_ms: u64) -> Result<(), BlobError> {
         {
             let mut index = self.index();
@@ -268,7 +272,8 @@ impl Blobs {
         self.check(id, 0, now_ms)
     }
 
-    /// Returns the blobs that the scrub has to hash now. Each has its own place in a round of `within_ms`.
+    /// Returns the blobs that the scrub is due to verify. Each is verified once per `within_ms`, at an offset derived
+    /// from its digest to spread the load.
     pub fn due(&self, started_ms: u64, within_ms: u64, now_ms: u64) -> Vec<BlobId> {
         let index = self.index();
         let due = index.files.iter().filter(|((id, form), entry)| {
@@ -279,7 +284,8 @@ impl Blobs {
         due.map(|((id, _), _)| id.clone()).collect()
     }
 
-    /// Counts a blob as pushed now, so that it stays for a day. Returns false if the store needs its bytes.
+    /// Restarts a blob's one-day grace period, as if it had just been pushed. Returns false if it is not stored and
+    /// must be uploaded.
     pub fn renew(&self, id: &BlobId, now_ms: u64) -> Result<bool, BlobError> {
         let file = match self.read(id, now_ms) {
             Err(BlobError::Missing) => return Ok(false),
@@ -293,7 +299,8 @@ impl Blobs {
         Ok(true)
     }
 
-    /// Returns a watch that wakes when the store takes a push, drops a damaged blob, or lacks one of a repository.
+    /// Returns a watch channel that fires when a push completes, a corrupt blob is deleted, or a repository references
+    /// a missing blob.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -305,7 +312,7 @@ impl Blobs {
     fn drop_damaged(&self, id: &BlobId) -> BlobError {
         let mut index = self.index();
         if index.whole(id).is_some() {
-            tracing::error!(namespace = id.namespace(), digest = %id.digest, "a blob is damaged; the node drops it");
+            tracing::error!(namespace = id.namespace(), digest = %id.digest, "a blob is damaged; deleting it");
             index.damaged += 1;
             self.changed.send_replace(());
             if let Err(error) = self.remove(&mut index, &(id.clone(), Form::Whole)) {
@@ -315,7 +322,7 @@ impl Blobs {
         BlobError::Missing
     }
 
-    /// Removes a file. The index forgets it even if the disk refuses.
+    /// Deletes a blob file. It is removed from the index even if the deletion fails.
     fn remove(&self, index: &mut Index, file: &(BlobId, Form)) -> io::Result<()> {
         index.take(file);
         remove_file(&self.path(&file.0, file.1))
@@ -413,7 +420,7 @@ fn remove_file(path: &Path) -> io::Result<()> {
         .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// Creates a directory for the node's user alone, and syncs its name.
+/// Creates a directory with mode 0700 and fsyncs its parent.
 pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     match fs::DirBuilder::new().mode(0o700).create(dir) {
@@ -422,7 +429,7 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Syncs the directory that holds a path.
+/// Calls fsync on the parent directory of `path`, so that its directory entry is durable.
 pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()

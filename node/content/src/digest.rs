@@ -1,4 +1,4 @@
-//! Names of blobs.
+//! SHA-256 digests and namespaced blob ids.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -16,12 +16,13 @@ const READ_BYTES: usize = 64 << 10;
 #[serde(into = "String", try_from = "String")]
 pub struct Digest(pub [u8; 32]);
 
-/// A text is no digest.
+/// Error for a string that is not a valid SHA-256 digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no digest: expected sha256: and 64 hex digits")]
+#[error("{0:?} is not a digest: expected sha256: and 64 hex digits")]
 pub struct DigestError(String);
 
-/// A blob of one namespace. Namespaces share no blobs, so a digest alone opens nothing of another tenant.
+/// A blob's namespace and digest. Namespaces do not share blobs, so knowing a digest gives no access to another
+/// tenant's content.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BlobId {
     namespace: String,
@@ -29,7 +30,7 @@ pub struct BlobId {
     pub digest: Digest,
 }
 
-/// Computes a digest from parts.
+/// Incremental SHA-256 hasher.
 #[derive(Debug, Clone, Default)]
 pub struct Hasher(Sha256);
 
@@ -39,7 +40,7 @@ impl Digest {
         Self(Sha256::digest(bytes).into())
     }
 
-    /// Hashes all that a reader gives. Also returns the number of bytes.
+    /// Hashes a reader to its end, and returns the digest and the number of bytes.
     pub fn of_reader(mut reader: impl Read) -> io::Result<(Self, u64)> {
         let mut hasher = Hasher::default();
         let mut buffer = vec![0; READ_BYTES];
@@ -71,7 +72,7 @@ impl Digest {
 }
 
 impl BlobId {
-    /// Names a blob. Returns `None` if the namespace is no DNS label, so the name is safe in a path.
+    /// Creates a blob id. Returns `None` unless the namespace is a DNS label, which makes it safe to use in a path.
     pub fn new(namespace: &str, digest: Digest) -> Option<Self> {
         is_label(namespace).then(|| Self { namespace: namespace.to_owned(), digest })
     }
@@ -83,7 +84,7 @@ impl BlobId {
 }
 
 impl Hasher {
-    /// Takes the next bytes.
+    /// Feeds more bytes to the hasher.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }

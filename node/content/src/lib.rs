@@ -1,16 +1,18 @@
-//! The content of releases: charts, manifests and images, as files beside a node's replica.
+//! Content-addressed storage and distribution of release content (charts, manifests and images), kept as files next to
+//! a node's replica.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! | --- | --- |
-//! | [`blobs`] | keeps files under their digest, within a limit and per-namespace quotas |
-//! | [`oci`] | reads what an image's index or manifest names |
-//! | [`release`] | reads a `Release` |
-//! | [`plan`] | decides what stays and what is missing |
-//! | [`registry`] | keeps the repositories of a hub, and reads releases as repositories |
-//! | [`signatures`] | checks who signed the images of a release |
-//! | [`transfer`] | carries blobs over a stream, without filling the link's queue |
+//! | [`blobs`] | stores files by SHA-256 digest, with a size limit, per-namespace quotas and eviction |
+//! | [`oci`] | parses OCI indexes, manifests and image references |
+//! | [`release`] | parses the content-related fields of a `Release` |
+//! | [`plan`] | decides which blobs to retain and which to fetch |
+//! | [`registry`] | stores a hub's OCI repositories, and exposes releases as read-only repositories |
+//! | [`signatures`] | verifies cosign signatures of a release's images, offline |
+//! | [`transfer`] | transfers blobs over a stream, resumably and with delay-based flow control |
 //!
-//! This crate opens no socket and reads no replica. A daemon brings it streams, releases and the wall clock.
+//! A blob is verified against its digest before it is served, and pinned blobs are never evicted. This crate opens no
+//! sockets and does not read a replica: the daemon supplies streams, releases and the wall-clock time.
 
 pub mod blobs;
 mod digest;
@@ -27,25 +29,26 @@ use tokio::sync::{Semaphore, watch};
 
 pub use digest::{BlobId, Digest, DigestError, Hasher};
 
-/// Most reads for peers and clients at a time. A thousand peers that wait for one hash would take all threads of the runtime.
+/// Maximum number of concurrent blob reads for peers and clients. Without it, a thousand peers waiting for one blob to
+/// be hashed would exhaust the runtime's blocking threads.
 const READS_MAX: usize = 16;
 
-/// The content of one node, which its tasks and its API share.
+/// A node's blob store, repositories and content status, shared by its background tasks and its API.
 #[derive(Debug)]
 pub struct Content {
-    /// The files.
+    /// The blob store.
     pub blobs: Arc<blobs::Blobs>,
-    /// How much of each release the node holds, as of its last plan; `None` before the first.
+    /// Download status of each release as of the last plan; `None` before the first plan.
     pub holdings: watch::Sender<Option<Arc<Vec<plan::Holding>>>>,
-    /// What clients have pushed to the hubs.
+    /// OCI repositories that clients have pushed to the hubs.
     pub repositories: Arc<registry::Repositories>,
-    /// Bytes of blobs on links.
+    /// Counters of blob bytes sent to and received from peers.
     pub traffic: transfer::Traffic,
     reads: Semaphore,
 }
 
 impl Content {
-    /// Takes an open store, for which no plan exists yet, and reads the repositories in its directory.
+    /// Wraps an open blob store and loads the repositories in its directory. No plan exists yet.
     pub fn open(blobs: blobs::Blobs) -> std::io::Result<Self> {
         let blobs = Arc::new(blobs);
         Ok(Self {
@@ -57,19 +60,19 @@ impl Content {
         })
     }
 
-    /// Runs a read for a peer or a client, once it has its turn.
+    /// Runs a blocking read for a peer or client, waiting first if the limit on concurrent reads is reached.
     pub async fn read<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let _turn = self.reads.acquire().await;
         on_disk(work).await
     }
 }
 
-/// Runs work with files on a thread that may wait for the disk. A panic of the work goes on in the caller.
+/// Runs blocking file I/O on tokio's blocking thread pool. A panic in `work` is propagated to the caller.
 pub async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime ends, and drops the caller too.
+        // The runtime is shutting down and will drop the caller too.
         Err(Err(_)) => std::future::pending().await,
     }
 }

@@ -1,4 +1,4 @@
-//! Indexes and manifests of the OCI image specification 1.1, and their forms of Docker.
+//! Parses indexes and manifests of the OCI image specification 1.1, and their Docker equivalents.
 
 mod reference;
 
@@ -14,38 +14,40 @@ pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError, is_repository, 
 pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 /// Media type of an OCI manifest.
 pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-/// Media types of the blobs that name further blobs.
+/// Media types of manifests and indexes, which reference other blobs.
 pub const MANIFESTS: [&str; 4] = [
     INDEX,
     MANIFEST,
     "application/vnd.docker.distribution.manifest.list.v2+json",
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
-/// Largest manifest, in bytes. The distribution specification asks registries to take this much.
+/// Maximum size of a manifest, in bytes. The OCI distribution specification recommends that registries accept this
+/// size.
 pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;
-/// Most bytes of all manifests of one release. A chart with 50 images for 8 platforms has some 2 MB.
+/// Maximum total size of one release's manifests, in bytes. A chart with 50 images for 8 platforms needs about 2 MB.
 pub(crate) const RELEASE_MANIFEST_BYTES_MAX: u64 = 32 << 20;
-/// Longest media type, in bytes: RFC 6838, section 4.2.
+/// Maximum length of a media type, in bytes (RFC 6838, section 4.2).
 const MEDIA_TYPE_BYTES_MAX: usize = 255;
 
-/// A reference to a blob.
+/// An OCI content descriptor: a reference to a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
-    /// The type of its bytes.
+    /// Media type of the blob.
     #[serde(default)]
     pub media_type: String,
-    /// The hash of its bytes.
+    /// SHA-256 digest of the blob.
     pub digest: Digest,
-    /// Its length in bytes. Helm's indexes do not have it.
+    /// Size of the blob in bytes; `None` if unknown, as in Helm repository indexes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
 }
 
-/// Platforms as `OS/ARCHITECTURE`. An empty set stands for all. Variants of an architecture count as one.
+/// A set of platforms, each as `OS/ARCHITECTURE`. The empty set means all platforms. Architecture variants are not
+/// distinguished.
 pub type Platforms = BTreeSet<String>;
 
-/// An index or a manifest.
+/// A parsed OCI image index or manifest.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Manifest {
     #[serde(default)]
@@ -60,11 +62,12 @@ pub struct Manifest {
 struct Entry {
     descriptor: Descriptor,
     platform: Option<Platform>,
-    /// The image of the same index that this entry attests.
+    /// If this entry is an attestation, the digest of the image in the same index to which it applies.
     attests: Option<String>,
 }
 
-/// The JSON of an [`Entry`]. With `#[serde(flatten)]`, unknown fields would be buffered at many times their size.
+/// Serialised form of an [`OciIndexEntry`]. It avoids `#[serde(flatten)]`, which would buffer unknown fields at many
+/// times their size.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct EntryFields {
@@ -98,7 +101,7 @@ struct Platform {
 }
 
 impl Descriptor {
-    /// Returns whether the blob names further blobs.
+    /// Returns whether the blob is a manifest or index, which references other blobs.
     pub fn is_manifest(&self) -> bool {
         MANIFESTS.contains(&&*self.media_type)
     }
@@ -120,7 +123,7 @@ pub(crate) fn is_signature_tag(tag: &str) -> bool {
 }
 
 impl Manifest {
-    /// Reads an index or a manifest. The error says why the bytes are none.
+    /// Parses an OCI index or manifest, or returns why the bytes are invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if manifest.manifests.is_none() && manifest.config.is_none() {
@@ -132,7 +135,8 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Returns the blobs that it names for some platforms. Entries for no particular platform always count.
+    /// Returns the blobs that this manifest references for `platforms`. Platform-independent entries are always
+    /// included.
     pub fn children(&self, platforms: &Platforms) -> impl Iterator<Item = &Descriptor> {
         let entries = || self.manifests.iter().flatten();
         let is_wanted = |entry: &&Entry| {

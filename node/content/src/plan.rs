@@ -1,7 +1,7 @@
-//! The plan of a node: which blobs its releases cover, which of them stay, and which are missing.
+//! Content planning: determines which blobs a node's releases need, which to retain, and which are missing.
 //!
-//! A release covers its artifacts and all that their manifests name. The planner learns more of that with each
-//! manifest that arrives.
+//! A release needs its artifacts and everything that their manifests reference, so the planner discovers more blobs as
+//! manifests arrive.
 
 mod coverage;
 mod memory;
@@ -20,93 +20,94 @@ use crate::{BlobId, Digest};
 use coverage::Manifests;
 use memory::Memory;
 
-/// What a node knows of releases, and which of them it needs.
+/// Input to the content planner: the releases that a node knows, and which versions it needs.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Wishes {
-    /// The releases of its catalog that have content.
+    /// The releases in the node's catalog that have content.
     pub releases: Vec<Arc<Release>>,
-    /// What an edge runs, or what the channels, profiles and rollouts of a hub name.
+    /// Versions that an edge is running or, on a hub, that channels, profiles and rollouts reference.
     pub runs: BTreeSet<Version>,
-    /// What an edge should run, and has not taken up yet.
+    /// Versions that an edge should run but has not activated yet.
     pub desired: BTreeSet<Version>,
-    /// What the next wave of a rollout brings to an edge.
+    /// Versions that the next wave of a rollout will bring to an edge, for prefetching.
     pub next: BTreeSet<Version>,
-    /// The platforms of an edge's machines. A hub takes all.
+    /// Platforms of an edge's machines. Empty on a hub, which stores all platforms.
     pub platforms: Platforms,
-    /// The keys of each app of an edge that asks for signatures.
+    /// On an edge, the trusted signing keys of each app that requires signatures.
     pub keys: BTreeMap<String, Arc<Keys>>,
 }
 
-/// The reason why a node holds a release, most urgent first. All but the last pin it.
+/// Reason why a node stores a release, highest priority first. Every reason except `Spare` pins it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Need {
-    /// See [`Wishes::runs`].
+    /// The release is in use; see [`PlanInputs::runs`].
     Runs,
-    /// See [`Wishes::desired`].
+    /// The release is waiting to be activated; see [`PlanInputs::desired`].
     Desired,
-    /// See [`Wishes::next`].
+    /// The release is part of the next rollout wave; see [`PlanInputs::next`].
     Next,
     /// An operator has pinned it.
     Pinned,
-    /// It ran before the present version.
+    /// The release ran before the current version, and is kept for rollback.
     Before,
-    /// It stays while there is room.
+    /// The release is not needed, and is kept only while there is free space.
     Spare,
 }
 
-/// How much of a release a node holds.
+/// Download status of one release on a node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Holding {
     /// The release.
     pub release: Arc<Release>,
-    /// Why the node holds it.
+    /// Why the node stores the release.
     pub need: Need,
-    /// The blobs that it covers, as far as its manifests have arrived.
+    /// The release's blobs, as far as they are known from the manifests downloaded so far.
     pub blobs: Vec<Covered>,
-    /// Why it does not grow.
+    /// Why the download is not progressing, if it is blocked.
     pub obstacle: Option<Obstacle>,
-    /// What the node knows of its signatures.
+    /// Result of verifying the release's signatures.
     pub trust: Trust,
 }
 
 /// The state of a release's signatures at a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// Its app has no keys, or the site runs it or ran it last. So a new key takes no image from running pods.
+    /// No check is required: the app has no keys, or the release is running or ran last. A key change therefore never
+    /// removes images from running pods.
     Unasked,
-    /// The signatures are missing, wrong or still on their way. The node serves none of its images.
+    /// Signatures are missing, invalid or not yet downloaded. The node serves none of the release's images.
     Lacking,
     /// One of these keys has signed each image.
     SignedBy(Arc<Keys>),
 }
 
-/// A blob of a release.
+/// Download status of one blob of a release.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Covered {
     /// The blob.
     #[serde(flatten)]
     pub descriptor: Descriptor,
-    /// Whether the node holds it whole.
+    /// Whether the blob is completely stored on this node.
     pub is_held: bool,
-    /// The bytes that the node has of it.
+    /// Number of bytes of the blob stored on this node.
     pub held_bytes: u64,
 }
 
-/// The reason why a release stays incomplete.
+/// Reason why a release's content is not being downloaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
     /// The site does not need it.
     Unneeded,
-    /// The node waits for a peer or for its window.
+    /// The node is waiting for a peer or for its download window.
     Waits(String),
-    /// The limit or the disk leaves no room.
+    /// A quota, the size limit or the disk has no space left.
     NoRoom(String),
-    /// The release can never be complete at this node.
+    /// The release is invalid and can never be complete on this node.
     Invalid(String),
 }
 
-/// Makes the plans of one node.
+/// Computes a node's content plans, remembering pinned releases across restarts.
 #[derive(Debug)]
 pub struct Planner {
     blobs: Arc<Blobs>,
@@ -115,14 +116,16 @@ pub struct Planner {
 }
 
 impl Planner {
-    /// Goes on with what an earlier run had pinned.
+    /// Creates a planner, restoring the pins that were saved before the last restart.
     pub fn open(blobs: Arc<Blobs>) -> io::Result<Self> {
         Ok(Self { memory: Memory::load(blobs.dir())?, manifests: Manifests::default(), blobs })
     }
 
-    /// Declares that [`Wishes::releases`] is the whole catalog, as at a hub, so that a missing release was deleted.
+    /// Declares that [`PlanInputs::releases`] is the whole catalog, as on a hub, so that an absent release counts as
+    /// deleted.
     ///
-    /// A deleted release is then unpinned once no version of its app runs. Otherwise a tenant could never free it.
+    /// A deleted release is then unpinned once no version of its app runs. Otherwise a tenant could never free its
+    /// space.
     pub fn expect_whole_catalog(&mut self) {
         self.memory.has_whole_catalog = true;
     }
@@ -132,10 +135,10 @@ impl Planner {
         self.memory.unreadable = namespaces;
     }
 
-    /// Tells the store what stays, and returns the releases in the order in which to fetch them.
+    /// Updates the blob store's retention priorities and returns the status of each release, in download order.
     ///
-    /// Each release of a version in [`Wishes::runs`] counts as running, unless its app has keys and other content
-    /// already runs under that version.
+    /// Every release of a version in [`PlanInputs::runs`] counts as running, unless its app requires signatures and
+    /// different content is already running under that version.
     pub fn plan(&mut self, wishes: &Wishes, now_ms: u64) -> Result<Vec<Holding>, BlobError> {
         let mut admitted = wishes.releases.clone();
         admitted.retain(|release| {
@@ -144,10 +147,10 @@ impl Planner {
         self.plan_admitting(wishes, &admitted, now_ms)
     }
 
-    /// Plans as [`Planner::plan`] does, but only the `admitted` releases may start to count as running.
+    /// Like [`Planner::plan`], but only the `admitted` releases may newly count as running.
     ///
-    /// A release that ran in the last plan goes on until its version stops running or an admitted one replaces it.
-    /// Any other release of a running version is [`Need::Desired`], so its signatures are checked.
+    /// A release that was running in the last plan remains so until its version stops running or an admitted release
+    /// replaces it. Any other release of a running version is [`ReleaseNeed::Desired`], so its signatures are verified.
     pub fn plan_admitting(
         &mut self,
         wishes: &Wishes,
@@ -176,7 +179,7 @@ impl Planner {
             let mut digests: BTreeSet<Digest> =
                 holding.blobs.iter().map(|blob| blob.descriptor.digest).collect();
             if holding.is_pinned() {
-                // A manifest that the disk has lost must not cost the blobs below it.
+                // If a manifest is lost from disk, keep the blobs that it referenced in the last plan pinned.
                 if holding.blobs.iter().any(|blob| self.manifests.lacks(&holding.release, &blob.descriptor)) {
                     digests.extend(self.memory.covered(&holding.release));
                 }
@@ -194,26 +197,26 @@ impl Planner {
         for holding in &mut holdings {
             holding.count(&self.blobs, &self.manifests, now_ms)?;
         }
-        // A full disk must not stop the plan, which may be what frees it.
+        // A full disk must not fail the plan, because the plan may be what frees space.
         if let Err(error) = self.memory.save(self.blobs.dir(), pinned) {
-            tracing::warn!(%error, "the node cannot note which content is pinned, and tries again");
+            tracing::warn!(%error, "cannot save the list of pinned content; will retry");
         }
         Ok(holdings)
     }
 }
 
 impl Holding {
-    /// Returns whether the node holds everything.
+    /// Returns whether the release is valid and all its blobs are stored.
     pub fn is_complete(&self) -> bool {
         !matches!(self.obstacle, Some(Obstacle::Invalid(_))) && self.blobs.iter().all(|blob| blob.is_held)
     }
 
-    /// Returns whether its blobs never give way.
+    /// Returns whether the release's blobs are exempt from eviction.
     pub fn is_pinned(&self) -> bool {
         self.need != Need::Spare
     }
 
-    /// Returns the claim of its blobs.
+    /// Returns the retention priority of the release's blobs.
     pub fn claim(&self) -> Claim {
         if self.is_pinned() { Claim::Pinned } else { Claim::Since(self.release.created_ms) }
     }
@@ -226,14 +229,14 @@ impl Holding {
         missing.into_iter().filter_map(|blob| Some((self.release.blob(blob.digest)?, blob.size))).collect()
     }
 
-    /// Returns the bytes that the node holds, and the bytes of all blobs that it knows of.
+    /// Returns the number of bytes stored, and the total size of the release's known blobs.
     pub fn bytes(&self) -> (u64, u64) {
         self.blobs
             .iter()
             .fold((0, 0), |(held, all), blob| (held + blob.held_bytes, blob.size().saturating_add(all)))
     }
 
-    /// Returns how much the node holds. It is 0 while a manifest is missing, and 100 only if all is there.
+    /// Returns download progress in percent: 0 while a manifest is missing, and 100 only when complete.
     pub fn percent(&self) -> u64 {
         let (held, all) = self.bytes();
         if self.is_complete() {
@@ -245,7 +248,7 @@ impl Holding {
         }
     }
 
-    /// Returns the state in one word, and the obstacle.
+    /// Returns the name of the download state, and a message if the download is blocked.
     pub fn state(&self) -> (&'static str, &str) {
         match &self.obstacle {
             _ if self.is_complete() => ("Complete", ""),
@@ -267,7 +270,8 @@ impl Holding {
         Ok(())
     }
 
-    /// Notes what the store has. A release that the site is about to take up counts only with hashed blobs.
+    /// Updates each blob's status from the store. For a release about to be activated, blobs count only after their
+    /// digest is verified.
     fn count(&mut self, blobs: &Blobs, manifests: &Manifests, now_ms: u64) -> Result<(), BlobError> {
         for blob in &mut self.blobs {
             let Some(id) = self.release.blob(blob.descriptor.digest) else { continue };
@@ -277,7 +281,8 @@ impl Holding {
                     Err(error) => return Err(error),
                 }
             }
-            // A manifest that has only just arrived names blobs that this plan does not know.
+            // A manifest that arrived after this plan was computed references blobs that the plan does not include, so
+            // it counts as missing.
             let size = blobs.size(&id).filter(|_| !manifests.lacks(&self.release, &blob.descriptor));
             blob.is_held = size.is_some();
             blob.held_bytes = size.unwrap_or_else(|| blobs.part_bytes(&id));
@@ -287,7 +292,7 @@ impl Holding {
 }
 
 impl Covered {
-    /// Returns its size, as far as the node knows it.
+    /// Returns the blob's declared size or, if larger, the number of bytes stored.
     pub fn size(&self) -> u64 {
         self.descriptor.size.unwrap_or_default().max(self.held_bytes)
     }

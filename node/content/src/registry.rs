@@ -1,11 +1,12 @@
-//! Repositories, as the OCI distribution specification has them: tags, manifests and blobs under a name.
+//! OCI distribution repositories: tags, manifests and blobs under a name.
 //!
-//! A repository is a map from [`Key`]s to [`Link`]s, and a link leads to a file of the blob store. There are two sources:
+//! A repository maps each [`RepositoryKey`] to a [`RepositoryLink`], which points to a file in the blob store.
+//! Repositories have two sources:
 //!
-//! | module | repositories of |
+//! | type | content |
 //! | --- | --- |
-//! | [`Repositories`] | what clients pushed. Hubs keep them in a journal, and [copy](copying) them to each other |
-//! | [`Released`] | the images that releases name |
+//! | [`Repositories`] | what clients have pushed; hubs persist it in a journal and [replicate](copying) it to each other |
+//! | [`ReleaseRepositories`] | the images that releases reference |
 
 pub mod copying;
 mod journal;
@@ -27,16 +28,16 @@ pub use manifest::{Child, Outline};
 pub use released::{Released, folder_of, names_of};
 pub use repositories::{Change, Name, Repositories};
 
-/// A digest as a client names it: SHA-256 or SHA-512, in lower-case hex.
+/// A digest in any algorithm that registry clients may use: SHA-256 or SHA-512, in lower-case hex.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct AnyDigest(String);
 
-/// What a repository has a link for.
+/// Key of an entry in a repository: a tag, or the digest of a manifest or blob.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Key {
-    /// A tag. Its link is that of its manifest, without children.
+    /// A tag. Its link is a copy of its manifest's, without `children`.
     Tag(String),
     /// A manifest or an index.
     Manifest(AnyDigest),
@@ -44,54 +45,54 @@ pub enum Key {
     Blob(AnyDigest),
 }
 
-/// A file of the blob store, as a repository shows it.
+/// An entry in a repository, which points to a file in the blob store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Link {
-    /// The digest that clients know.
+    /// The digest by which clients address the content.
     pub digest: AnyDigest,
-    /// The digest under which the store has the file.
+    /// The SHA-256 digest under which the blob store has the content.
     pub stored: Digest,
     /// The media type of a manifest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_type: Option<String>,
-    /// The manifest that this one refers to, as a signature does.
+    /// The manifest's OCI `subject`, such as the image that a signature belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<AnyDigest>,
-    /// The files that a manifest names. The store keeps them for as long as the manifest has its link.
+    /// The blobs that a manifest references. They are retained as long as the manifest is in the repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub children: Vec<Digest>,
 }
 
 /// A repository that clients can read.
 pub trait Repository: Send + Sync {
-    /// Returns the link of a key.
+    /// Looks up a tag, manifest or blob.
     fn link(&self, key: &Key) -> Option<Link>;
-    /// Returns the tags in the order of their bytes.
+    /// Returns all tags in byte order.
     fn tags(&self) -> Vec<String>;
     /// Returns the manifests that refer to a subject.
     fn referrers(&self, subject: &AnyDigest) -> Vec<Link>;
 }
 
 impl Link {
-    /// Returns the link to a blob.
+    /// Creates the link for a plain blob, which has no media type or children.
     pub fn to_blob(digest: AnyDigest, stored: Digest) -> Self {
         Self { digest, stored, media_type: None, subject: None, children: vec![] }
     }
 
-    /// Returns the link that a tag of this manifest has.
+    /// Creates the link for a tag that points to this manifest.
     pub fn of_tag(&self) -> Self {
         Self { media_type: self.media_type.clone(), ..Self::to_blob(self.digest.clone(), self.stored) }
     }
 }
 
 impl AnyDigest {
-    /// Returns the text.
+    /// Returns the digest as `algorithm:hex`.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Returns the digest if it is one of SHA-256.
+    /// Returns the digest if its algorithm is SHA-256.
     pub fn sha256(&self) -> Option<Digest> {
         self.0.parse().ok()
     }

@@ -1,4 +1,4 @@
-//! A `Release`, as far as it concerns content.
+//! The content-related fields of a `Release` resource.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use serde_json::Value;
 use crate::oci::{Descriptor, Platforms};
 use crate::{BlobId, Digest};
 
-/// Field of a release's status in which each hub says whether it holds all content.
+/// Field of a release's status in which each hub reports whether it stores all of the release's content.
 pub const HELD_BY: &str = "heldBy";
-/// Annotation of a release that hubs and sites keep. Its value is `true`.
+/// Annotation that, when `true`, exempts a release's content from eviction on hubs and sites.
 pub const PINNED: &str = "driftless.dev/pinned";
 
 /// Media type of a packed Helm chart.
@@ -31,34 +31,35 @@ pub struct Version {
     pub version: String,
 }
 
-/// A release.
+/// The fields of a `Release` resource that determine its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Release {
-    /// Its name.
+    /// Name of the `Release` resource.
     pub name: String,
-    /// Its app and version.
+    /// Namespace, app and version of the release.
     #[serde(flatten)]
     pub version: Version,
-    /// Time at which a hub made it, in milliseconds since 1970.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: u64,
-    /// The blobs at its top.
+    /// The blobs that the release references directly.
     pub artifacts: Vec<Artifact>,
-    /// The platforms that the fleet holds of its images.
+    /// Platforms for which the fleet stores the release's images; empty means all.
     pub platforms: Platforms,
     /// Whether an operator has pinned it.
     pub is_pinned: bool,
-    /// Whether each hub holds all its content. The map is empty if the content never came into the fleet.
+    /// For each hub, whether it stores all of the release's content. Empty if the content was never uploaded to the
+    /// fleet.
     pub held_by: BTreeMap<String, bool>,
 }
 
-/// A blob that a release names itself.
+/// A blob that a release references directly: an image, chart, manifest file or signature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Artifact {
     /// The blob.
     #[serde(flatten)]
     pub descriptor: Descriptor,
-    /// The reference of an image, or the address of a file.
+    /// The image reference, or the URL of a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// The name of a file.
@@ -70,7 +71,8 @@ pub struct Artifact {
 }
 
 impl Release {
-    /// Reads a resource, or returns `None` if it is no valid release. Without artifacts, its digest names one file.
+    /// Parses a `Release` resource, or returns `None` if it is invalid. Without `spec.artifacts`, `spec.digest` is the
+    /// only artifact.
     pub fn read(resource: &Value) -> Option<Self> {
         let [metadata, spec] = [&resource["metadata"], &resource["spec"]];
         let text = |value: &Value| value.as_str().map(str::to_owned);
@@ -95,15 +97,15 @@ impl Release {
         })
     }
 
-    /// Returns whether a hub has held the content of a resource. Nodes fetch no other release.
+    /// Returns whether any hub has ever reported on the release's content. Nodes fetch only such releases.
     pub fn has_content(resource: &Value) -> bool {
         resource["status"][HELD_BY].is_object()
     }
 
-    /// Returns a digest of its artifacts, their image references and its platforms.
+    /// Returns a digest of the release's artifacts, their image references and its platforms.
     ///
-    /// This is the identity of the content. Name and version are not, because a release can be deleted and created
-    /// again, and neither is `spec.digest`, which covers only one artifact.
+    /// This identifies the content. Name and version do not, because a release can be deleted and recreated, and nor
+    /// does `spec.digest`, which covers only one artifact.
     pub fn content_digest(&self) -> Digest {
         let artifacts = self.artifacts.iter().map(|Artifact { descriptor, url, subject, .. }| {
             // The URL of a chart may change in an existing release.
@@ -123,17 +125,17 @@ impl Release {
         self.version == other.version && self.content_digest() == other.content_digest()
     }
 
-    /// Names a blob in the release's namespace.
+    /// Returns the id of the blob with this digest in the release's namespace.
     pub fn blob(&self, digest: Digest) -> Option<BlobId> {
         BlobId::new(&self.version.namespace, digest)
     }
 
-    /// Returns the hubs that hold all its content.
+    /// Returns the hubs that store all of the release's content.
     pub fn holders(&self) -> impl Iterator<Item = &str> {
         self.held_by.iter().filter(|(_, holds)| **holds).map(|(hub, _)| &**hub)
     }
 
-    /// Returns each image reference with the digest that it stands for.
+    /// Returns the reference and digest of each image in the release, excluding signatures.
     pub fn images(&self) -> impl Iterator<Item = (&str, Digest)> {
         let images =
             self.artifacts.iter().filter(|found| found.descriptor.is_manifest() && found.subject.is_none());

@@ -1,13 +1,14 @@
-//! Checks the signatures that cosign makes with a key. It needs only the blobs of a release, so it works offline.
+//! Verifies key-based cosign signatures. It needs only a release's blobs, so it works offline.
 //!
-//! | form | what is signed | where the signature stands |
+//! | format | signed message | location of the signature |
 //! | --- | --- | --- |
-//! | a tag `sha256-….sig` | a layer of JSON with the image's digest | in an annotation of that layer |
-//! | a bundle | an in-toto statement with the image's digest | in the bundle's DSSE envelope |
+//! | tag `sha256-….sig` | a JSON layer with the image's digest | an annotation of that layer |
+//! | Sigstore bundle | an in-toto statement with the image's digest | the bundle's DSSE envelope |
 //!
-//! Certificates and transparency logs play no part. Attestations, such as the result of a scan, are no signatures.
+//! Certificates and transparency logs are not used. Attestations, such as scan results, do not count as signatures.
 //!
-//! The check holds one file at a time, parses only the fields that it needs, and stops at the first valid signature.
+//! Verification keeps one file in memory at a time, parses only the fields that it needs, and stops at the first valid
+//! signature.
 
 mod formats;
 
@@ -28,17 +29,18 @@ use crate::release::{Artifact, Release};
 use formats::{Bundle, Layer, SignatureManifest, SimplePayload, Statement};
 
 const SIMPLE: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
-/// The start of the media type of a bundle. Its version follows.
+/// Prefix of the media type of a Sigstore bundle, which is followed by a version.
 const BUNDLE: &str = "application/vnd.dev.sigstore.bundle";
 const STATEMENT: &str = "application/vnd.in-toto+json";
-/// The predicate by which a statement is a signature.
+/// The in-toto predicate type that marks a statement as a cosign signature.
 const PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
-/// Most files that the check reads for one image.
+/// Maximum number of files read to verify one image.
 const FILES_MAX: usize = 256;
-/// Most bytes that the check reads for one image. A signature has a few kB, and an attestation beside it a few MB.
+/// Maximum number of bytes read to verify one image. A signature takes a few kB, and an accompanying attestation a few
+/// MB.
 const READ_BYTES_MAX: u64 = 64 << 20;
 
-/// Each of these refuses a key of another kind.
+/// Supported signature algorithms. All can be tried with any key, because each rejects keys of other types.
 const ALGORITHMS: [&dyn VerificationAlgorithm; 4] = [
     &signature::ECDSA_P256_SHA256_ASN1,
     &signature::ECDSA_P384_SHA256_ASN1,
@@ -46,22 +48,22 @@ const ALGORITHMS: [&dyn VerificationAlgorithm; 4] = [
     &signature::RSA_PKCS1_2048_8192_SHA256,
 ];
 
-/// The public keys of an app, by name. A key that cannot be read is `None`, and has signed nothing.
+/// The public keys trusted to sign an app's images, by name. An unparseable key is `None` and verifies nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keys(BTreeMap<String, Option<Vec<u8>>>);
 
-/// The result of a check.
+/// Result of verifying a release's signatures.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// One of the keys has signed each image.
     Signed,
-    /// The node lacks a blob that may have a signature.
+    /// Undecided, because a blob that may contain a signature has not been downloaded yet.
     Open,
-    /// The text names the image and the keys.
+    /// An image has no valid signature. The message names the image and the keys.
     Refused(String),
 }
 
-/// The search for a valid signature of one image, among the blobs that the node holds.
+/// Search for a valid signature of one image among the locally stored blobs.
 struct Search<'a> {
     keys: &'a Keys,
     release: &'a Release,
@@ -74,7 +76,7 @@ struct Search<'a> {
 #[derive(Default)]
 struct SearchProgress {
     is_signed: bool,
-    /// Whether a signature names the image, regardless of its key.
+    /// Whether any signature for the image was found, valid or not.
     has_signature: bool,
     lacks_blob: bool,
     files: usize,
@@ -82,13 +84,13 @@ struct SearchProgress {
 }
 
 impl Keys {
-    /// Reads `spec.signedBy` of an `App`. Returns `None` if the app asks for no signatures.
+    /// Reads the keys from an `App`'s `spec.signedBy`. Returns `None` if the app does not require signatures.
     pub fn of(app: &Value) -> Option<Self> {
         let named = app["spec"]["signedBy"].as_object().filter(|named| !named.is_empty())?;
         Some(Self(named.iter().map(|(name, pem)| (name.clone(), pem.as_str().and_then(key_in))).collect()))
     }
 
-    /// Checks all images of a release, and its charts from registries. A release without any is refused.
+    /// Verifies the signatures of all of a release's images and OCI charts. A release with none of these is rejected.
     pub fn check(&self, release: &Release, blobs: &Blobs, now_ms: u64) -> Result<Verdict, BlobError> {
         let mut verdict =
             Verdict::Refused(format!("it has no image that {} could have signed", self.names()));
@@ -130,7 +132,8 @@ impl Keys {
 }
 
 impl Search<'_> {
-    /// Looks through a manifest. A registry without a list of referrers keeps bundles in an index.
+    /// Searches a manifest for signatures, descending into indexes, which hold bundles in registries without the
+    /// referrers API.
     fn manifest(&mut self, digest: Digest) -> Result<(), BlobError> {
         let Some(manifest) = self.read_json::<SignatureManifest>(digest)? else { return Ok(()) };
         for child in manifest.manifests.into_iter().flatten() {
@@ -178,7 +181,7 @@ impl Search<'_> {
             STANDARD.decode(signature).is_ok_and(|signature| self.keys.signed(message, &signature));
     }
 
-    /// Parses a blob. One with another structure holds no signature, and gives `None`.
+    /// Parses a blob as JSON. Returns `None` if it has a different structure, and so contains no signature.
     fn read_json<T: DeserializeOwned>(&mut self, digest: Digest) -> Result<Option<T>, BlobError> {
         Ok(self.read(digest)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
     }
@@ -228,17 +231,17 @@ impl SearchProgress {
     }
 }
 
-/// Returns whether an artifact is an image.
+/// Returns whether an artifact is an image and must therefore be signed.
 ///
-/// The registry serves each artifact under its tag. So one that claims to be a signature, but has a tag that cosign
-/// does not use, counts as an image too.
+/// The registry serves every artifact under its tag, so one that claims to be a signature but has a non-cosign tag also
+/// counts as an image.
 fn needs_signature(artifact: &Artifact) -> bool {
     let tag = artifact.url.as_ref().and_then(|url| url.parse::<Reference>().ok()?.tag);
     artifact.descriptor.is_manifest()
         && (artifact.subject.is_none() || tag.is_some_and(|tag| !is_signature_tag(&tag)))
 }
 
-/// Returns the bare key in a PEM text.
+/// Extracts the raw ECDSA or RSA public key from a PEM `SubjectPublicKeyInfo`.
 fn key_in(pem: &str) -> Option<Vec<u8>> {
     let encoded: String = pem.split("-----").nth(2)?.split_whitespace().collect();
     let der = STANDARD.decode(encoded).ok()?;

@@ -1,4 +1,4 @@
-//! A small catalog of images, and nodes with real files that are linked in memory.
+//! Test fixtures: a small image catalog, and nodes with real files that are connected by in-memory streams.
 #![allow(clippy::unwrap_used)]
 
 mod lives;
@@ -130,7 +130,7 @@ struct Catalog {
     releases: Vec<Made>,
 }
 
-/// A release, and what its maker knows of it for amd64.
+/// A generated release, with the blobs that it is expected to need for amd64.
 struct Made {
     release: Arc<Release>,
     manifests: [Digest; 2],
@@ -222,7 +222,7 @@ fn open(dir: &Path, limit: u64) -> Arc<Content> {
     Arc::new(Content::open(Blobs::open_on(dir, limits, disk).unwrap()).unwrap())
 }
 
-/// Opens a store that holds these blobs, and has releases that name them.
+/// Opens a store that contains these blobs and marks them as referenced by releases.
 fn holding<'a>(dir: &Path, blobs: impl Iterator<Item = &'a Vec<u8>> + Clone) -> Arc<Content> {
     let content = open(dir, 1 << 30);
     blobs.clone().for_each(|bytes| put(&content.blobs, bytes).unwrap());

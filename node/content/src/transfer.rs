@@ -1,16 +1,17 @@
-//! The transfer of blobs over one stream.
+//! Pull-based blob transfer protocol over a single stream.
 //!
-//! The receiver asks for pieces, and the sender answers in that order. So the receiver alone decides how many bytes
-//! are under way, and the sender keeps no state from one stream to the next. Numbers are big-endian.
+//! The receiver pipelines requests for chunks and the sender responds in order, so the receiver alone controls the
+//! number of bytes in flight and the sender keeps no state between streams. Integers are big-endian.
 //!
 //! ```text
-//! request = kind u8 | length of the namespace u8 | namespace | digest [32] | offset u64 | length u32
-//! answer  = 0 | size of the blob u64 | the bytes that were asked for
-//!         | 1   the sender does not give this blob to this peer
-//!         | 2   the sender serves too many peers
+//! request  = kind u8 | length of the namespace u8 | namespace | digest [32] | offset u64 | length u32
+//! response = 0 | size of the blob u64 | the requested bytes
+//!          | 1   the blob is not available to this peer
+//!          | 2   the sender is serving too many peers
 //! ```
-//! Kind 0 reads a piece; without a length it only learns the size. Kind 1 says that the blob arrived with another
-//! digest, so the sender hashes its copy before it answers. Kind 2 begins another kind of stream: see
+//!
+//! Kind 0 reads a chunk; with length 0 it returns only the size. Kind 1 reports that the blob arrived with the wrong
+//! digest, so the sender verifies its copy before responding. Kind 2 starts a different protocol: see
 //! [`crate::registry::copying`].
 
 mod fetch;
@@ -28,23 +29,24 @@ use crate::{BlobId, Digest};
 pub use fetch::{FetchError, Source};
 pub use serve::{Client, refuse, serve};
 
-/// Largest piece, in bytes.
+/// Maximum size of one requested chunk, in bytes.
 const PIECE_BYTES_MAX: u32 = 48 << 10;
-/// Bytes that both sides give to the disk at a time. A busy hub gets small pieces, and each turn costs a thread.
+/// Size of one disk read or write on either side, in bytes. Chunks are batched, because a busy hub gets small ones and
+/// each disk operation occupies a blocking thread.
 const DISK_BYTES: usize = 96 << 10;
-/// Longest wait for the other side. A sender may first have to hash gigabytes.
+/// Timeout for each stream operation. It is long because a sender may first have to hash gigabytes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const HELD: u8 = 0;
 const MISSING: u8 = 1;
 const BUSY: u8 = 2;
 
-/// Bytes of blobs since the start of the node, without headers and without the repetitions of QUIC.
+/// Counters of blob bytes transferred since the node started, excluding headers and QUIC retransmissions.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    /// Bytes that peers asked for.
+    /// Bytes sent to peers.
     pub sent: AtomicU64,
-    /// Bytes that peers gave.
+    /// Bytes received from peers.
     pub received: AtomicU64,
 }
 
@@ -86,7 +88,7 @@ pub(crate) fn violation(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the peer sent an invalid {what}"))
 }
 
-/// Waits for a step on the stream, for a limited time.
+/// Runs a stream operation, failing with `TimedOut` after [`STREAM_TIMEOUT`].
 pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(PATIENCE, step).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

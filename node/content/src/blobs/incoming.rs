@@ -1,4 +1,4 @@
-//! A blob on its way into the store.
+//! Writing a fetched or pushed blob of known size and digest into the store.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -9,7 +9,8 @@ use super::room::Demand;
 use super::{BlobError, Blobs, Claim, Form, PUSH, create_dir, remove_file, sync_name};
 use crate::{BlobId, Digest};
 
-/// A blob for which the store has made room. A fetch that is dropped leaves its part, and a push leaves nothing.
+/// A blob being written, for which space has been reserved. If dropped, a fetch leaves a resumable partial file,
+/// whereas a push leaves nothing.
 #[derive(Debug)]
 pub struct Incoming {
     blobs: Arc<Blobs>,
@@ -23,7 +24,8 @@ pub struct Incoming {
 }
 
 impl Blobs {
-    /// Begins a fetch, or goes on with its part. Only one fetch of a blob may run at a time.
+    /// Starts or resumes downloading a blob, evicting others if necessary. At most one fetch per blob may run at a
+    /// time.
     pub fn fetch(
         self: &Arc<Self>,
         id: &BlobId,
@@ -53,7 +55,7 @@ impl Blobs {
         Ok(Incoming { blobs, id: id.clone(), path, file, size, written, is_push: false, begun_ms: now_ms })
     }
 
-    /// Begins a push. Several clients may push one blob at a time.
+    /// Starts receiving a blob from a client. Several clients may push the same blob concurrently.
     pub fn push(self: &Arc<Self>, id: &BlobId, size: u64, now_ms: u64) -> Result<Incoming, BlobError> {
         let mut index = self.index();
         self.make_room(&mut index, &Demand::of_file(id.namespace(), size, Claim::Since(now_ms)), now_ms)?;
@@ -74,17 +76,17 @@ impl Blobs {
 }
 
 impl Incoming {
-    /// Returns the blob's name.
+    /// Returns the blob's namespace and digest.
     pub fn id(&self) -> &BlobId {
         &self.id
     }
 
-    /// Returns the bytes that are still to come, as places in the blob.
+    /// Returns the byte range of the blob that has not been written yet.
     pub fn rest(&self) -> std::ops::Range<u64> {
         self.written..self.size
     }
 
-    /// Appends bytes. After an error, the caller drops the value.
+    /// Appends bytes to the blob. After an error, the caller must drop this writer.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), BlobError> {
         let length = bytes.len() as u64;
         if length > self.size - self.written {
@@ -97,14 +99,15 @@ impl Incoming {
         Ok(())
     }
 
-    /// Hashes the file and gives it its name. The blob is on disk when this returns.
+    /// Verifies the digest and renames the file into place. The blob is durable on return.
     pub fn finish(self, now_ms: u64) -> Result<(), BlobError> {
         let (digest, size) = Digest::of_reader(File::open(&self.path)?)?;
         if (digest, size) != (self.id.digest, self.size) {
             remove_file(&self.path)?;
             return Err(BlobError::Wrong(format!("the {size} bytes that came have the digest {digest}")));
         }
-        // A failed sync may have lost pages that still read well, so no later fetch may build on them.
+        // After a failed fsync, pages may be lost on disk yet still readable from the cache, so a later fetch must not
+        // resume from this file.
         self.file.sync_all().or_else(|error| remove_file(&self.path).and(Err(error)))?;
         let whole = self.blobs.path(&self.id, Form::Whole);
         {
@@ -129,7 +132,7 @@ impl Drop for Incoming {
         index.unwritten_bytes -= self.size - self.written;
         if self.is_push || index.whole(&self.id).is_some() {
             if let Err(error) = remove_file(&self.path) {
-                tracing::warn!(%error, path = %self.path.display(), "an unfinished blob stays on the disk");
+                tracing::warn!(%error, path = %self.path.display(), "cannot delete an unfinished blob");
             }
         } else if let Ok(part) = fs::metadata(&self.path) {
             index.put((self.id.clone(), Form::Part), part.len(), self.begun_ms);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Blobs, Claim, Index};
 
-/// Least number of bytes that a file counts for. It takes a block of the disk and an index entry however small it is.
+/// Minimum number of bytes charged per file, because even a tiny file takes a disk block and an index entry.
 const FILE_BYTES_MIN: u64 = 4_096;
 
 /// The namespaces of a fleet, each with its assigned quota in bytes if it has one.
@@ -133,7 +133,7 @@ impl Index {
 }
 
 impl NamespaceUsage {
-    /// Returns each kind of content with its bytes, and how a tenant frees them.
+    /// Returns each category of usage with its size in bytes and a hint on how to free it.
     pub fn parts(&self) -> [(&'static str, u64, &'static str); 5] {
         [
             ("pushed images", self.image_bytes, "delete their manifests from the registry"),
@@ -144,7 +144,7 @@ impl NamespaceUsage {
         ]
     }
 
-    /// Returns the refusal of a blob that exceeds the quota, with what the tenant can free.
+    /// Builds the error message for a blob that exceeds the quota, listing what the tenant can free.
     pub(super) fn refusal(&self, namespace: &str) -> String {
         let parts = self.parts().into_iter().filter(|(_, bytes, _)| *bytes > 0);
         let parts: String = parts
@@ -158,7 +158,7 @@ impl NamespaceUsage {
     }
 }
 
-/// Returns the bytes that a file of this size counts for.
+/// Returns the number of bytes that a file of this size is charged against a quota.
 pub(super) fn cost(size: u64) -> u64 {
     size.max(FILE_BYTES_MIN)
 }

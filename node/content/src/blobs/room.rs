@@ -1,7 +1,8 @@
-//! The limits of the blob store, and the order in which it evicts blobs.
+//! Size limits and eviction policy of the blob store.
 //!
-//! A blob is evicted only for one of the same namespace with a stronger claim, so two releases never evict each other in
-//! turns and no tenant evicts another's content. Garbage, which nothing refers to, is evicted for any namespace.
+//! A blob is evicted only for a blob of the same namespace with a higher retention priority, so two releases never
+//! evict each other repeatedly and no tenant evicts another's content. Unreferenced blobs can be evicted for any
+//! namespace.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,51 +15,52 @@ use super::quota::cost;
 use super::{BlobError, Blobs, Entry, Form, Index};
 use crate::BlobId;
 
-/// Time for which a blob stays that no release names. A push needs it between its blobs and its release.
+/// Grace period for which an unreferenced blob is kept, in milliseconds. It covers the time between pushing blobs and
+/// creating their release.
 pub const UNNAMED_STAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// How much of its disk a store may take.
+/// Limits on the disk space that the blob store may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Most bytes of all blobs; half of the disk by default.
+    /// Maximum total size of all blobs, in bytes; half of the disk by default.
     pub bytes_max: Option<u64>,
-    /// The share of the disk that blobs leave free, so that configuration always arrives.
+    /// Percentage of the disk that blobs must leave free, so that configuration can always be written.
     pub free_percent: u8,
 }
 
-/// The size of a disk.
+/// Free and total space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
-    /// Bytes that the node's user may still write.
+    /// Bytes available to the node's user.
     pub free_bytes: u64,
-    /// All bytes.
+    /// Total size of the file system, in bytes.
     pub total_bytes: u64,
 }
 
-/// The reason for which a blob stays. A greater claim is stronger.
+/// Retention priority of a referenced blob. Lower values are evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// The newest release that names it is of this time, in milliseconds since 1970.
+    /// Evictable, oldest first: the creation time of the newest release that references the blob, in Unix milliseconds.
     Since(u64),
-    /// It never gives way.
+    /// Never evicted.
     Pinned,
 }
 
-/// What a store holds.
+/// Disk usage statistics of the blob store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Usage {
-    /// Bytes of blobs and of their parts.
+    /// Bytes on disk of complete and partial blobs.
     pub used_bytes: u64,
     /// Bytes of pinned blobs.
     pub pinned_bytes: u64,
-    /// The limit.
+    /// Size limit of the store, in bytes.
     pub limit_bytes: u64,
-    /// Blobs that this run has dropped as damaged.
+    /// Number of corrupt blobs deleted since the process started.
     pub damaged: u64,
 }
 
-/// The space that further bytes of a namespace need.
+/// A request for space in the blob store on behalf of one namespace.
 pub(super) struct Demand<'a> {
     pub(super) namespace: &'a str,
     /// Bytes that count against the store's limit.
@@ -67,7 +69,7 @@ pub(super) struct Demand<'a> {
     pub(super) unwritten: u64,
     /// Bytes that count against the namespace's quota.
     pub(super) charge: u64,
-    /// The part of `charge` that the quota counts already.
+    /// The part of `charge` that has already been counted against the quota.
     pub(super) prepaid: u64,
     pub(super) claim: Claim,
 }
@@ -79,7 +81,8 @@ impl<'a> Demand<'a> {
 }
 
 impl Blobs {
-    /// Takes the claims of all blobs that releases name, and removes what has to go now.
+    /// Sets the retention priorities of all blobs that releases reference, then deletes expired unreferenced blobs and
+    /// any that exceed the limits.
     pub fn keep(&self, claims: BTreeMap<BlobId, Claim>, now_ms: u64) -> io::Result<()> {
         let mut index = self.index();
         let mut over = vec![];
@@ -101,7 +104,7 @@ impl Blobs {
         self.surplus(&index, now_ms)?.iter().try_for_each(|file| self.let_go(&mut index, file))
     }
 
-    /// Returns what the store holds.
+    /// Returns the store's disk usage statistics.
     pub fn usage(&self) -> io::Result<Usage> {
         let limit_bytes = self.limits.bytes_on((self.measure)()?);
         let index = self.index();
@@ -114,7 +117,7 @@ impl Blobs {
         })
     }
 
-    /// Evicts blobs until a demand fits. It evicts nothing if that cannot succeed.
+    /// Evicts blobs until the request fits. Evicts nothing if it cannot be made to fit.
     pub(super) fn make_room(
         &self,
         index: &mut Index,
@@ -125,7 +128,7 @@ impl Blobs {
         Ok(files.iter().try_for_each(|file| self.let_go(index, file))?)
     }
 
-    /// Returns the files whose eviction lets a demand fit into its namespace's quota and the store's limits.
+    /// Returns the files to evict so that a request fits within its namespace's quota and the store's limits.
     pub(super) fn evictions_for(
         &self,
         index: &Index,
@@ -143,8 +146,9 @@ impl Blobs {
             return Ok(files);
         }
         let evictable = index.evictable(demand.claim, now_ms);
-        // A default share shrinks whenever a namespace appears, which must not cost a tenant its history while the hub has
-        // room. Its garbage buys it nothing, because other namespaces may evict that at any time.
+        // A default share shrinks whenever a namespace is added, which must not cost a tenant its old releases while
+        // the hub has free space. Evicting its own unreferenced blobs earns it no credit, because other namespaces may
+        // evict those at any time.
         if lack == 0 && index.assigned_quota(namespace).is_none() {
             let garbage = evictable
                 .iter()
@@ -197,14 +201,14 @@ impl Blobs {
         Ok(files)
     }
 
-    /// Returns the bytes that all blobs together may take: the limit, or less if the disk is too full for it.
+    /// Returns the total space available to blobs, in bytes: the limit, or less if the disk is too full.
     pub(super) fn capacity(&self, index: &Index, disk: Disk) -> u64 {
         let on_disk = index.used_bytes + index.incoming_bytes - index.unwritten_bytes;
         let available = on_disk.saturating_add(disk.free_bytes).saturating_sub(self.limits.free_on(disk));
         available.min(self.limits.bytes_on(disk))
     }
 
-    /// Refuses a write that would take from the disk's free share.
+    /// Fails if writing `bytes` would leave less than the reserved percentage of the disk free.
     pub(super) fn check_free(&self, bytes: u64) -> Result<(), BlobError> {
         let disk = (self.measure)()?;
         if disk.free_bytes < self.limits.free_on(disk).saturating_add(bytes) {
@@ -214,11 +218,11 @@ impl Blobs {
     }
 
     fn let_go(&self, index: &mut Index, file: &(BlobId, Form)) -> io::Result<()> {
-        tracing::info!(namespace = file.0.namespace(), digest = %file.0.digest, "the node removes a blob that is not pinned");
+        tracing::info!(namespace = file.0.namespace(), digest = %file.0.digest, "evicting a blob that is not pinned");
         self.remove(index, file)
     }
 
-    /// Returns the bytes that have to go before a further blob fits, and the limit that demands it.
+    /// Returns the number of bytes to free before a new blob fits, and a message that names the limit responsible.
     fn lack(&self, index: &Index, disk: Disk, size: u64, unwritten: u64) -> (u64, String) {
         let limit = self.limits.bytes_on(disk);
         let over_limit = (index.used_bytes + index.incoming_bytes).saturating_add(size).saturating_sub(limit);
@@ -238,7 +242,7 @@ impl Index {
         claims.map_or(Some(Claim::Pinned), |claims| claims.get(id).copied())
     }
 
-    /// Returns the files whose claim is weaker than `claim`, the weakest first.
+    /// Returns the files with a lower retention priority than `claim`, in eviction order.
     fn evictable(&self, claim: Claim, now_ms: u64) -> Vec<(&(BlobId, Form), &Entry)> {
         let is_weaker = |id, entry: &Entry| match self.claim(id) {
             Some(own) => own < claim,

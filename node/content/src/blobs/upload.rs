@@ -1,4 +1,4 @@
-//! A blob whose size and digest its sender names only at the end.
+//! Streaming upload of a blob whose size and digest are known only at the end.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -13,11 +13,11 @@ use super::{BlobError, Blobs, Claim, Form, PUSH, remove_file, sync_name};
 use crate::registry::AnyDigest;
 use crate::{BlobId, Digest, Hasher};
 
-/// A running upload. It keeps no file open between two calls, and leaves nothing when it is dropped.
+/// An upload in progress. It keeps no file open between calls, and deletes its temporary file when dropped.
 #[derive(Debug)]
 pub struct Upload {
     blobs: Arc<Blobs>,
-    /// The namespace, with any digest.
+    /// Id of the blob, with a placeholder digest until the upload finishes.
     place: BlobId,
     path: PathBuf,
     hasher: Hasher,
@@ -39,22 +39,22 @@ impl Blobs {
 }
 
 impl Upload {
-    /// Returns how many bytes have come.
+    /// Returns the number of bytes received so far.
     pub fn written(&self) -> u64 {
         self.written
     }
 
-    /// Returns the bytes that have come. The caller limits their number.
+    /// Reads all bytes received so far into memory. The caller must bound their size.
     pub fn read(&self) -> io::Result<Vec<u8>> {
         fs::read(&self.path)
     }
 
-    /// Checks that this many further bytes can fit, so that an oversized upload fails before it evicts anything.
+    /// Checks that `length` more bytes would fit, so that an oversized upload fails before it evicts anything.
     pub fn check_room(&self, length: u64, now_ms: u64) -> Result<(), BlobError> {
         self.blobs.evictions_for(&self.blobs.index(), &self.demand(length, now_ms), now_ms).map(drop)
     }
 
-    /// Appends bytes, if the store has room for them. After an error, the caller drops the value.
+    /// Appends bytes, evicting other blobs if necessary. After an error, the caller must drop the upload.
     pub fn write(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), BlobError> {
         let length = bytes.len() as u64;
         {
@@ -69,7 +69,7 @@ impl Upload {
         Ok(File::options().append(true).open(&self.path)?.write_all(bytes)?)
     }
 
-    /// Checks the digest that the sender names, and stores the blob. Returns its SHA-256 when it is on disk.
+    /// Verifies the upload against the client's digest and stores the blob durably. Returns its SHA-256 digest.
     pub fn finish(self, named: &AnyDigest, now_ms: u64) -> Result<Digest, BlobError> {
         let digest = self.hasher.digest();
         let file = File::open(&self.path)?;
@@ -87,7 +87,7 @@ impl Upload {
         {
             let mut index = self.blobs.index();
             fs::rename(&self.path, &whole)?;
-            // The first reader hashes what the disk has.
+            // Leave the blob marked as unverified, so that the first read hashes what is on disk.
             index.put((id, Form::Whole), self.written, now_ms);
         }
         sync_name(&whole)?;
@@ -96,7 +96,7 @@ impl Upload {
     }
 
     fn demand(&self, length: u64, now_ms: u64) -> Demand<'_> {
-        // Opening the upload charged an empty file without making room for it.
+        // Starting the upload charged the quota for an empty file, without evicting anything for it.
         let prepaid = if self.written == 0 { cost(0) } else { 0 };
         let charge = cost(self.written.saturating_add(length)) - cost(self.written) + prepaid;
         Demand { charge, prepaid, ..Demand::of_file(self.place.namespace(), length, Claim::Since(now_ms)) }
@@ -110,7 +110,7 @@ impl Drop for Upload {
         index.refund(self.place.namespace(), self.written);
         drop(index);
         if let Err(error) = remove_file(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "an unfinished upload stays on the disk");
+            tracing::warn!(%error, path = %self.path.display(), "cannot delete an unfinished upload");
         }
     }
 }

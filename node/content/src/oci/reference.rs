@@ -1,31 +1,31 @@
-//! References of images, with the grammar and the defaults of Docker and containerd.
+//! Container image references, with the grammar and defaults of Docker and containerd.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::Digest;
 
-/// The registry of a reference that names none.
+/// Registry used for an image reference that does not specify one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 const NAME_BYTES_MAX: usize = 255;
 const TAG_BYTES_MAX: usize = 128;
 
-/// A reference. Its text is the full form, so that `redis` and `docker.io/library/redis:latest` are equal.
+/// A normalised container image reference, so that `redis` and `docker.io/library/redis:latest` are equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reference {
     /// Host and port of the registry.
     pub registry: String,
-    /// The repository there.
+    /// Repository path within the registry.
     pub repository: String,
     /// The tag. Only a reference with a digest lacks one.
     pub tag: Option<String>,
-    /// The digest, which decides over the tag.
+    /// The digest, which takes precedence over the tag.
     pub digest: Option<Digest>,
 }
 
-/// A text is no reference.
+/// Error for a string that is not a valid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no image such as registry.example/shop/till:1.0: {1}")]
+#[error("{0:?} is not an image reference such as registry.example/shop/till:1.0: {1}")]
 pub struct ReferenceError(String, &'static str);
 
 impl FromStr for Reference {
@@ -35,7 +35,7 @@ impl FromStr for Reference {
         let wrong = |why| ReferenceError(text.to_owned(), why);
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => {
-                (rest, Some(digest.parse().map_err(|_| wrong("its digest is no sha256"))?))
+                (rest, Some(digest.parse().map_err(|_| wrong("its digest is not sha256"))?))
             }
             None => (text, None),
         };
@@ -52,7 +52,7 @@ impl FromStr for Reference {
             || !registry.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte))
             || registry.starts_with('.')
         {
-            return Err(wrong("its registry is no host"));
+            return Err(wrong("its registry is not a host name"));
         }
         if name.len() > NAME_BYTES_MAX || !is_repository(path) {
             return Err(wrong(
@@ -76,7 +76,7 @@ impl fmt::Display for Reference {
     }
 }
 
-/// Returns whether a text may name a repository.
+/// Returns whether `text` is a valid OCI repository name.
 pub fn is_repository(text: &str) -> bool {
     text.len() <= NAME_BYTES_MAX && text.split('/').all(is_component)
 }
@@ -88,7 +88,7 @@ fn is_component(text: &str) -> bool {
     text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(is_separator)
 }
 
-/// Returns whether a text may be a tag.
+/// Returns whether `text` is a valid OCI tag.
 pub fn is_tag(text: &str) -> bool {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.len() <= TAG_BYTES_MAX

@@ -1,4 +1,4 @@
-//! What a release covers: its artifacts, and everything below their manifests.
+//! Enumerates the blobs of a release: its artifacts and everything that their manifests reference.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use crate::blobs::{BlobError, Blobs};
 use crate::oci::{Descriptor, MANIFEST_BYTES_MAX, Manifest, Platforms, RELEASE_MANIFEST_BYTES_MAX};
 use crate::release::Release;
 
-/// Most blobs of one release. A chart with 50 images for 8 platforms has some 5,000.
+/// Maximum number of blobs in one release. A chart with 50 images for 8 platforms has about 5,000.
 const BLOBS_MAX: usize = 65_536;
 
-/// The manifests of one plan, or why a blob is none. The next plan need not read them again.
+/// Cache of the manifests parsed for one plan, including parse errors, which the next plan reuses.
 #[derive(Debug, Default)]
 pub(super) struct Manifests(BTreeMap<BlobId, Arc<Result<Manifest, String>>>);
 
 impl Manifests {
-    /// Returns the blobs of a release for a node's platforms, and why the release is invalid if it is.
+    /// Returns the blobs of a release for the node's platforms and, if the release is invalid, the reason.
     pub(super) fn cover(
         &mut self,
         release: &Release,

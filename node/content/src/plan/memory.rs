@@ -1,7 +1,7 @@
-//! What a node remembers of its pins, in the file `pinned.json` beside its blobs.
+//! Persists a node's pinned releases in `pinned.json`, next to its blobs.
 //!
-//! The catalog cannot tell what ran before. It may also lose a release that still runs, because an operator deletes
-//! it or the site's profile leaves its app.
+//! The catalog alone is not enough: it does not record what ran previously, and a running release can disappear from it
+//! when an operator deletes it or the site's profile drops its app.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -49,7 +49,7 @@ impl Memory {
         Ok(Self { now: saved.clone(), saved, ..Self::default() })
     }
 
-    /// Returns each release with its need. It notes which releases have stopped running.
+    /// Returns each release with the reason to store it, and records which releases have stopped running.
     pub(super) fn needs(&mut self, wishes: &Wishes, admitted: &[Arc<Release>]) -> Vec<(Arc<Release>, Need)> {
         let [ran, listed] = [&self.now.runs, &wishes.releases].map(|releases| by_key(releases));
         let mut known = by_key(&self.now.before);
@@ -95,7 +95,7 @@ impl Memory {
         needs.collect()
     }
 
-    /// Returns whether the last plan ran a release's version, but with other content.
+    /// Returns whether the last plan had this release's version running with different content.
     pub(super) fn runs_other_content(&self, release: &Release) -> bool {
         let of_version = || self.now.runs.iter().filter(|runs| runs.version == release.version);
         of_version().next().is_some() && !of_version().any(|runs| runs.is_same_as(release))
@@ -115,14 +115,14 @@ impl Memory {
         self.now.before.extend(left);
     }
 
-    /// Returns the blobs that a pinned release covered in the last plan.
+    /// Returns the blobs that a pinned release had in the last plan.
     pub(super) fn covered(&self, release: &Release) -> impl Iterator<Item = Digest> {
         // Files of earlier builds have keys without a digest.
         let by_name = || self.now.covered.get(&format!("{}/{}", release.version.namespace, release.name));
         self.now.covered.get(&Self::key(release)).or_else(by_name).into_iter().flatten().copied()
     }
 
-    /// Takes the blobs of the pinned releases, and writes the file if anything has changed.
+    /// Records the blobs of the pinned releases, and atomically rewrites `pinned.json` if anything changed.
     pub(super) fn save(&mut self, dir: &Path, covered: BTreeMap<String, BTreeSet<Digest>>) -> io::Result<()> {
         self.now.covered = covered;
         if self.now == self.saved {
@@ -140,7 +140,8 @@ impl Memory {
         Ok(())
     }
 
-    /// Identifies a release. A name alone does not, because it can be used again for other content.
+    /// Returns a unique key for a release. It includes the content digest, because a name can be reused for different
+    /// content.
     pub(super) fn key(release: &Release) -> String {
         let Version { namespace, version, .. } = &release.version;
         format!("{namespace}/{}:{version}@{}", release.name, release.content_digest())

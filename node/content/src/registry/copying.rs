@@ -1,13 +1,14 @@
-//! Hubs copy their repositories to each other, over one stream in each direction.
+//! Replication of pushed repositories between hubs, over one stream in each direction.
 //!
 //! ```text
-//! position = run of the sender [16] | number of a change in that run u64
-//! request  = 2 | the last position that the follower has taken
-//! page     = its last position | length u32 | changes, as a list in JSON
+//! position = sender's process id [16] | sequence number of a change u64
+//! request  = 2 | the last position that the follower has applied
+//! page     = its last position | length u32 | changes, as a JSON array
 //! ```
-//! The sender answers with pages, and goes on with each new change. It also passes on what it got from other hubs. The
-//! numbers count within one run, so all changes travel once more after a restart of either hub. Blobs travel as those of
-//! releases do.
+//!
+//! The sender replies with pages and then streams each new change, including those received from other hubs. Its id is
+//! new at each start, and positions are not persisted, so all changes are resent after either hub restarts. Blobs are
+//! transferred separately, like those of releases.
 
 use std::io;
 use std::sync::Arc;
@@ -18,22 +19,23 @@ use super::{Change, Repositories};
 use crate::on_disk;
 use crate::transfer::{in_time, violation};
 
-/// The first byte of such a stream.
+/// First byte of a repository replication stream.
 pub const FOLLOW: u8 = 2;
-/// Most changes of a page.
+/// Maximum number of changes per page.
 const PAGE_CHANGES: usize = 256;
-/// Most bytes of a page. One change has less than its manifest may have.
+/// Maximum size of a page, in bytes. A single change is smaller than the limit on its manifest, so it always fits.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
-/// How far a hub has followed another one.
+/// A follower's cursor in another hub's stream of repository changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Position {
-    /// The run of the other hub.
+    /// Id of the sending hub's process, which changes at each restart.
     run: [u8; 16],
     number: u64,
 }
 
-/// Sends changes until the stream fails. The caller has read the byte [`FOLLOW`]. `run` tells this run from others.
+/// Streams repository changes to a follower until the stream fails. The caller must have read the [`FOLLOW`] byte.
+/// `run` is an id unique to this process.
 pub async fn serve(
     repositories: &Repositories,
     run: [u8; 16],
@@ -59,7 +61,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// Takes changes until the stream fails, and moves `position` with each page that is on disk.
+/// Receives and merges another hub's changes until the stream fails, advancing `position` once each page is durable.
 pub async fn follow(
     repositories: &Arc<Repositories>,
     position: &mut Position,

@@ -1,7 +1,8 @@
-//! The file in which a hub keeps its repositories: one line of JSON for each change.
+//! Append-only journal of a hub's repositories, with one line of JSON per change.
 //!
-//! The hub reads all lines when it starts. It rewrites the file whenever most lines are outdated, or one is damaged.
-//! The hub answers a client only after its line is on disk. Other hubs bring back what a disk has lost.
+//! The journal is replayed at startup, and compacted when most lines are obsolete or one is corrupt. A client's write
+//! is acknowledged only once its line is durable. Changes lost to disk failure are restored by replication from other
+//! hubs.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _};
@@ -12,18 +13,18 @@ use serde::de::DeserializeOwned;
 
 use crate::blobs::{create_dir, sync_name};
 
-/// Name of the file in the directory of the blobs. No namespace has such a name.
+/// File name of the journal in the blob directory. It cannot collide with a namespace.
 const FILE: &str = "repositories.jsonl";
 
-/// The journal.
+/// Handle to the journal file of repository changes.
 #[derive(Debug)]
 pub(super) struct Journal {
     dir: PathBuf,
-    /// A write failed, so the file may end within a line.
+    /// Whether a write failed, so that the file may end with a partial line.
     is_torn: bool,
 }
 
-/// What a start found.
+/// Result of replaying the journal: the number of corrupt lines.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) damaged: usize,
@@ -34,7 +35,7 @@ impl Journal {
         Self { dir: dir.to_owned(), is_torn: false }
     }
 
-    /// Passes each sound line to `take`, which returns false for one that breaks a rule.
+    /// Passes each complete, parseable line to `take`, which returns false if the entry is invalid.
     pub(super) fn read<T: DeserializeOwned>(&self, mut take: impl FnMut(T) -> bool) -> io::Result<Found> {
         let mut file = match File::open(self.dir.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::default()),
@@ -49,7 +50,7 @@ impl Journal {
         Ok(found)
     }
 
-    /// Appends lines. They are on disk when this returns.
+    /// Appends entries to the journal. They are durable on return.
     pub(super) fn append<T: Serialize>(&mut self, lines: &[T]) -> io::Result<()> {
         create_dir(&self.dir)?;
         let path = self.dir.join(FILE);
@@ -67,7 +68,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Replaces the file by these lines.
+    /// Atomically replaces the journal with these entries.
     pub(super) fn rewrite<T: Serialize>(&self, lines: impl Iterator<Item = T>) -> io::Result<()> {
         let path = self.dir.join(FILE);
         let new = path.with_extension("new");
@@ -76,7 +77,7 @@ impl Journal {
         sync_name(&path)
     }
 
-    /// Has the next write begin a new line.
+    /// Marks the journal as possibly torn, so that the next append starts on a new line.
     pub(super) fn note_torn(&mut self) {
         self.is_torn = true;
     }

@@ -1,4 +1,4 @@
-//! What a registry has to know of a manifest.
+//! Parses the fields of a manifest that the registry needs.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use crate::oci::is_foreign;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outline {
-    /// The media type that it gives itself.
+    /// The manifest's own `mediaType` field.
     pub media_type: Option<String>,
-    /// The manifest that it refers to.
+    /// The manifest's OCI `subject`, such as the image that it signs.
     pub subject: Option<Child>,
     artifact_type: Option<String>,
     annotations: Option<BTreeMap<String, String>>,
@@ -27,15 +27,15 @@ pub struct Outline {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Child {
-    /// The type of its bytes.
+    /// Media type of the referenced blob.
     #[serde(default)]
     pub media_type: String,
-    /// The hash of its bytes.
+    /// Digest of the referenced blob.
     pub digest: AnyDigest,
 }
 
 impl Outline {
-    /// Reads a manifest or an index. The error says why the bytes are none.
+    /// Parses an OCI manifest or index, or returns why the bytes are invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let outline: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if outline.manifests.is_none() && outline.config.is_none() {
@@ -44,7 +44,8 @@ impl Outline {
         Ok(outline)
     }
 
-    /// Lists what a repository needs for it, each with its key there. Foreign layers stay with their publisher.
+    /// Lists the manifests and blobs that this manifest references, each with its repository key. Foreign layers are
+    /// excluded.
     pub fn children(&self) -> impl Iterator<Item = (Key, &Child)> {
         let manifests =
             self.manifests.iter().flatten().map(|child| (Key::Manifest(child.digest.clone()), child));
@@ -53,13 +54,13 @@ impl Outline {
             .chain(self.config.iter().chain(layers).map(|child| (Key::Blob(child.digest.clone()), child)))
     }
 
-    /// Returns the type of the artifact. An image without one has that of its configuration.
+    /// Returns the manifest's `artifactType`, falling back to the media type of its config.
     pub fn artifact_type(&self) -> Option<&str> {
         let own = self.artifact_type.as_deref().filter(|own| !own.is_empty());
         own.or(self.config.as_ref().map(|config| &*config.media_type))
     }
 
-    /// Returns its entry in a list of referrers.
+    /// Returns the manifest's descriptor for a response of the OCI referrers API.
     pub fn as_referrer(&self, link: &Link, size: usize) -> Value {
         let mut entry = json!({"mediaType": link.media_type, "digest": link.digest, "size": size});
         if let Some(artifact_type) = self.artifact_type() {

@@ -1,8 +1,8 @@
-//! The images that releases name, read as repositories.
+//! Exposes the images that releases reference as read-only repositories.
 //!
-//! An image `docker.io/library/nginx:1.27` stands in the repository `docker.io/library/nginx` of its namespace. An image
-//! that a release took from a hub's own registry also keeps the name that it has there. A repository has exactly the tags
-//! of these images, their signatures, and what their manifests name.
+//! The image `docker.io/library/nginx:1.27` appears in the repository `docker.io/library/nginx` of its namespace. An
+//! image that a release took from a hub's own registry is also available under its original name. A repository contains
+//! exactly the tags of these images, their signatures, and what their manifests reference.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,13 +13,13 @@ use crate::blobs::{BlobError, Blobs};
 use crate::oci::{MANIFESTS, RELEASE_MANIFEST_BYTES_MAX, Reference};
 use crate::plan::{Holding, Trust};
 
-/// The repositories of one plan.
+/// Read-only repositories derived from the releases of one content plan.
 #[derive(Debug)]
 pub struct Released {
     holdings: Arc<Vec<Holding>>,
-    /// The images of each repository, the most needed first, each with its tag.
+    /// The images of each repository with their tags, in order of release priority.
     images: BTreeMap<Name, Vec<(Option<String>, Link)>>,
-    /// The repositories that clients have asked for.
+    /// Cache of the repositories that clients have requested.
     walked: Mutex<BTreeMap<Name, Arc<Walked>>>,
 }
 
@@ -27,7 +27,7 @@ pub struct Released {
 struct Walked(BTreeMap<Key, Link>);
 
 impl Released {
-    /// Lists the images of a plan. It reads no manifest yet.
+    /// Indexes the images of a content plan, without reading any manifests.
     pub fn of(holdings: Arc<Vec<Holding>>) -> Self {
         let mut images: BTreeMap<Name, Vec<_>> = BTreeMap::new();
         for release in
@@ -50,12 +50,12 @@ impl Released {
         Self { holdings, images, walked: Mutex::default() }
     }
 
-    /// Returns whether these are the repositories of a plan.
+    /// Returns whether these repositories were built from exactly this plan, by pointer identity.
     pub fn is_of(&self, holdings: &Arc<Vec<Holding>>) -> bool {
         Arc::ptr_eq(&self.holdings, holdings)
     }
 
-    /// Returns whether a release names an image of a repository.
+    /// Returns whether any release references an image in the repository.
     pub fn has(&self, name: &Name) -> bool {
         self.images.contains_key(name)
     }
@@ -81,22 +81,24 @@ impl Released {
     }
 }
 
-/// Returns the repositories of an image: the one of a mirror, and the one of a push if its name has the namespace.
+/// Returns the repositories that serve an image: its mirror repository and, if its path starts with the namespace, the
+/// one to which it was pushed.
 pub fn names_of(namespace: &str, image: &Reference) -> impl Iterator<Item = Name> {
     let mirrored = format!("{}/{}", folder_of(&image.registry), image.repository);
     let pushed = image.repository.strip_prefix(&format!("{namespace}/")).map(str::to_owned);
     [mirrored].into_iter().chain(pushed).map(|path| Name { namespace: namespace.to_owned(), path })
 }
 
-/// Returns the folder of a registry's images. A name of a repository has no colon, so `_` stands before a port.
+/// Returns the repository path prefix for images mirrored from `registry`. The colon before a port becomes `_`, because
+/// repository names cannot contain one.
 pub fn folder_of(registry: &str) -> String {
     registry.to_lowercase().replace(['[', ']'], "").replace(':', "_")
 }
 
 impl Walked {
-    /// Adds a manifest and all below it, as far as the store holds the manifests.
+    /// Adds a manifest and everything that it references, as far as the manifests are stored.
     ///
-    /// It stops where the planner does, which reports such a release as invalid.
+    /// Stops at the same size limit as the planner, which reports such a release as invalid.
     fn walk(&mut self, top: Link, (namespace, blobs): (&str, &Blobs), now_ms: u64) -> Result<(), BlobError> {
         let mut open = vec![top];
         let mut read_bytes = 0;

@@ -1,8 +1,8 @@
-//! The repositories that clients push to.
+//! The repositories to which clients push, replicated between hubs as a CRDT.
 //!
-//! Each key of a repository is a register in which the last write wins. A write is later than all that its hub knew of
-//! the key, whatever the clocks say. Between writes at two hubs that did not know of each other, the clocks decide. A
-//! deletion is a write without a link, and stays for good. So hubs agree in any order of arrival.
+//! Each key is a last-writer-wins register. A write's timestamp exceeds every one that its hub has seen for the key,
+//! regardless of clock skew, so wall clocks only decide between concurrent writes. A deletion is a permanent tombstone.
+//! Hubs therefore converge in any order of delivery.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,12 +18,12 @@ use crate::BlobId;
 use crate::blobs::{BlobError, Blobs};
 use crate::oci::{MANIFESTS, is_repository, is_tag};
 
-/// Most entries of all repositories up to which a hub accepts new ones from clients. Namespaces get equal shares.
-/// Each entry takes some 700 bytes of memory.
+/// Maximum number of entries, across all repositories, that a hub accepts from clients, divided equally among
+/// namespaces. Each entry takes about 700 bytes of memory.
 const ENTRIES_MAX: usize = 1_000_000;
-/// Number of a manifest's references that take as much memory as one entry, and count as one.
+/// Number of a manifest's references that count as one entry, because they take as much memory.
 const CHILDREN_PER_ENTRY: usize = 20;
-/// Outdated entries of the journal that are not worth a rewrite.
+/// Number of obsolete journal entries below which compaction is not worthwhile.
 const OUTDATED_ENTRIES_MIN: usize = 1_000;
 
 /// The name of a repository.
@@ -31,11 +31,11 @@ const OUTDATED_ENTRIES_MIN: usize = 1_000;
 pub struct Name {
     /// The namespace.
     pub namespace: String,
-    /// The rest of the name.
+    /// Repository path within the namespace.
     pub path: String,
 }
 
-/// One write, as the journal and the links between hubs carry it.
+/// A write to one repository key, as stored in the journal and replicated between hubs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     #[serde(flatten)]
@@ -52,31 +52,32 @@ pub struct Change {
 #[derive(Debug)]
 pub struct Repositories {
     blobs: Arc<Blobs>,
-    /// Writers hold this lock from their look at the state until they have changed it.
+    /// Also serialises writers, which hold this lock from reading the state until they have updated it.
     journal: Mutex<Journal>,
     state: RwLock<State>,
-    /// The number of the last change.
+    /// Sequence number of the latest change.
     last: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The number of the change that decides each key.
+    /// For each repository key, the sequence number of its winning change.
     repositories: BTreeMap<Name, BTreeMap<Key, u64>>,
-    /// These changes. Numbers count the changes of this run.
+    /// The winning changes, by sequence number. Numbering restarts with each process.
     changes: BTreeMap<u64, Arc<Change>>,
     last: u64,
-    /// The entries that `changes` count for, by namespace.
+    /// Number of entries that `changes` counts against each namespace's limit.
     entries: BTreeMap<String, usize>,
-    /// The entries that the journal has gained since it was last compacted, and those that it kept then.
+    /// Number of entries in the journal, including obsolete ones.
     journal_entries: usize,
 }
 
-/// One repository.
+/// Read-only view of one repository to which clients have pushed.
 struct Pushed(Arc<Repositories>, Name);
 
 impl Repositories {
-    /// Reads the journal in the directory of the blobs, and tells the store which blobs have to stay.
+    /// Replays the journal in the blob directory, and registers the referenced blobs with the store so that they are
+    /// retained.
     pub(crate) fn open(blobs: Arc<Blobs>) -> io::Result<Self> {
         let mut journal = Journal::new(blobs.dir());
         let mut state = State::default();
@@ -107,7 +108,7 @@ impl Repositories {
         is_known.then(|| Arc::new(Pushed(Arc::clone(self), name.clone())) as Arc<dyn Repository>)
     }
 
-    /// Returns the link of a key. A tag counts only for as long as its manifest does.
+    /// Looks up a key in a repository. A tag resolves only while its manifest exists.
     pub fn link(&self, name: &Name, key: &Key) -> Option<Link> {
         self.state().link(name, key).cloned()
     }
@@ -121,7 +122,7 @@ impl Repositories {
             .cloned()
     }
 
-    /// Returns the tags of a repository that one hub took from its clients.
+    /// Returns the tags of a repository whose current value was pushed to `hub`.
     pub fn tags_taken_by(&self, name: &Name, hub: &str) -> Vec<(String, Link)> {
         let state = self.state();
         let own = state
@@ -133,7 +134,8 @@ impl Repositories {
         .collect()
     }
 
-    /// Sets or deletes keys of a repository. A manifest takes its tags along. All is on disk when this returns.
+    /// Sets keys of a repository, or deletes those whose link is `None`. Deleting a manifest also deletes its tags. The
+    /// write is durable on return.
     pub fn write(
         &self,
         name: &Name,
@@ -165,12 +167,12 @@ impl Repositories {
         let changes: Vec<Change> = links.into_iter().map(change).collect();
         drop(state);
         if !changes.iter().all(Change::is_valid) {
-            return Err(BlobError::Wrong("a name or a media type breaks the rules".to_owned()));
+            return Err(BlobError::Wrong("invalid name or media type".to_owned()));
         }
         Ok(self.commit(&mut journal, changes)?)
     }
 
-    /// Takes the changes of another hub. They are on disk when this returns.
+    /// Merges changes replicated from another hub. They are durable on return.
     pub(super) fn merge(&self, mut changes: Vec<Change>) -> io::Result<()> {
         if !changes.iter().all(Change::is_valid) {
             return Err(crate::transfer::violation("change of a repository"));
@@ -182,7 +184,8 @@ impl Repositories {
         if changes.is_empty() { Ok(()) } else { self.commit(&mut journal, changes) }
     }
 
-    /// Returns the next changes after a number that still count, and the number of the last one.
+    /// Returns up to `count_max` changes after sequence number `after` that have not been superseded, and the sequence
+    /// number of the last one.
     pub(super) fn since(&self, after: u64, count_max: usize) -> (Vec<Arc<Change>>, u64) {
         let state = self.state();
         let next: Vec<_> = state.changes.range(after.saturating_add(1)..).take(count_max).collect();
@@ -190,7 +193,7 @@ impl Repositories {
         (next.into_iter().map(|(_, change)| Arc::clone(change)).collect(), last)
     }
 
-    /// Returns a watch on the number of the last change.
+    /// Returns a watch channel with the sequence number of the latest change.
     pub fn last(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
@@ -287,12 +290,13 @@ impl Change {
         entries_of(self.link.as_ref())
     }
 
-    /// Orders the writes of one key. The link decides between those of a hub and its copy.
+    /// Returns the last-writer-wins ordering key. The link breaks ties between a hub and a copy of it with the same
+    /// name.
     fn rank(&self) -> (u64, &str, Option<(&AnyDigest, &Option<String>)>) {
         (self.time, &self.hub, self.link.as_ref().map(|link| (&link.digest, &link.media_type)))
     }
 
-    /// Lists the blobs that have to stay for this change: a manifest, and what it names.
+    /// Lists the blobs to retain for this change: for a manifest, itself and the blobs that it references.
     fn held(&self) -> impl Iterator<Item = BlobId> {
         let manifest = self.link.iter().filter(|_| matches!(self.key, Key::Manifest(_)));
         let digests = manifest.flat_map(|link| link.children.iter().chain([&link.stored]));

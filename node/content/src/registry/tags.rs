@@ -1,14 +1,16 @@
-//! Patterns of tags, and the tags that cosign uses.
+//! Tag patterns, and the tag naming conventions of cosign.
 
 use crate::Digest;
 use crate::oci::is_signature_tag;
 
-/// Returns whether one of some patterns matches the tag of an image. Commas stand between them, and `*` for any text.
+/// Returns whether an image tag matches any of the comma-separated `patterns`, in which `*` matches any text. Cosign's
+/// tags never match.
 pub fn is_chosen(patterns: &str, tag: &str) -> bool {
     !is_signature_tag(tag) && patterns.split(',').any(|pattern| matches(pattern.trim(), tag))
 }
 
-/// Returns the tags for an image's signatures, for its attestations, and for an index of its referrers.
+/// Returns the tags under which cosign stores an image's signatures, its attestations, and the fallback index of its
+/// referrers.
 pub fn beside(image: Digest) -> [String; 3] {
     [".sig", ".att", ""].map(|end| format!("sha256-{}{end}", image.hex()))
 }

@@ -52,7 +52,7 @@ fn carry(from: &Repositories, to: &Repositories) {
     to.merge(from.since(0, usize::MAX).0.iter().map(|change| Change::clone(change)).collect()).unwrap();
 }
 
-/// Each write acts at its own hub as on a plain map, with any clock. In the end all hubs agree.
+/// On its own hub, each write behaves as on a plain map regardless of clock skew, and all hubs eventually converge.
 #[test]
 fn hubs_with_any_clocks_agree_through_writes_deletions_and_restarts() {
     for seed in seeds(30) {
@@ -78,7 +78,7 @@ fn hubs_with_any_clocks_agree_through_writes_deletions_and_restarts() {
                 _ => {
                     hub.write(&till(), tagged(&tag, number), by).unwrap();
                     model.insert(tag, manifest(number).stored);
-                    // A tag that another hub gave to the manifest counts again with it.
+                    // Pushing a manifest again revives tags that another hub gave it.
                     model.extend(
                         tags(&hub).into_iter().filter(|(_, digest)| *digest == manifest(number).stored),
                     );

@@ -57,7 +57,7 @@ pub(super) struct Bundle {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Envelope {
-    /// A [`Statement`], in base64.
+    /// An [`InTotoStatement`], in base64.
     pub(super) payload: String,
     pub(super) payload_type: String,
     pub(super) signatures: Vec<EnvelopeSignature>,

@@ -1,7 +1,7 @@
-//! Random lives of an edge's content, beside a model that knows each release from its maker.
+//! Model-based random test of an edge's content store, against a model that knows each release's blobs.
 //!
-//! Bits flip, files shrink, the disk fills, and the node is killed or cleans up in the middle of a fetch. No wrong
-//! byte may get a blob's name, and no pinned blob may go.
+//! Faults include bit flips, truncated files, a full disk, and crashes or evictions during a fetch. Corrupt data must
+//! never be served as a blob, and pinned blobs must never be evicted.
 
 use std::sync::atomic::AtomicU64;
 
@@ -40,7 +40,7 @@ struct Life {
     dirs: [TempDir; 2],
     hub: Arc<Content>,
     limit: u64,
-    /// Bytes of other programs on the edge's disk.
+    /// Bytes that other programs use on the edge's disk.
     foreign: Arc<AtomicU64>,
     now_ms: u64,
     edge: Arc<Content>,
@@ -55,9 +55,9 @@ struct Life {
     deleted: BTreeSet<usize>,
     /// Pinned releases whose manifests the edge has read.
     known: BTreeSet<usize>,
-    /// Pinned blobs that are right on the disk.
+    /// Pinned blobs that are intact on disk.
     safe: BTreeSet<Digest>,
-    /// Blobs that the disk has changed, each with whether the node has started since.
+    /// Blobs corrupted on disk, each with whether the node has restarted since.
     damaged: BTreeMap<Digest, bool>,
 }
 
@@ -146,7 +146,7 @@ impl Life {
         }
     }
 
-    /// Begins a fetch, takes a few pieces, or finishes it. Spare releases come too, as at a hub.
+    /// Starts a fetch, downloads a few chunks, or finishes it. Also fetches spare releases, as a hub would.
     async fn fetch_some(&mut self) -> &'static str {
         let free_before =
             DISK_BYTES.saturating_sub(self.foreign.load(Ordering::Relaxed) + bytes_in(self.dir()));
@@ -231,7 +231,7 @@ impl Life {
         if passed.is_ok() { "passed on" } else { "not passed on" }
     }
 
-    /// Ends the node as SIGKILL does, and starts it.
+    /// Simulates a SIGKILL and restarts the node.
     fn restart(&mut self) {
         std::mem::forget(self.incoming.take());
         (self.edge, self.planner) = start(self.dirs[1].path(), self.limit, &self.foreign);
@@ -254,7 +254,7 @@ impl Life {
         self.safe = self.pinned_and_right();
     }
 
-    /// Gives the node room and a scrub. It then has to get all that is pinned.
+    /// Frees disk space and runs a scrub, after which the node must download all pinned content.
     async fn recover(&mut self) {
         self.limit = DISK_BYTES;
         self.foreign.store(0, Ordering::Relaxed);
@@ -266,7 +266,8 @@ impl Life {
             );
         }
         self.damaged.clear();
-        // An index, a manifest and a layer come one after the other, and each may have had a damaged part.
+        // An index, a manifest and a layer are fetched in sequence, and each may need a retry after a corrupt partial
+        // file.
         for _ in 0..6 {
             self.plan();
             let missing: BTreeSet<_> = self.holdings.iter().flat_map(Holding::missing).collect();

@@ -1,4 +1,4 @@
-//! Several namespaces in one store.
+//! Tests of per-namespace quotas in a shared blob store.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ use crate::registry::{Key, Link, Name};
 
 const LIMIT: u64 = 200_000;
 
-/// The oracle is a second store, in which the neighbour does nothing. Only deleted blobs may go earlier beside it.
+/// The oracle is a second store in which the other namespace is idle. The only permitted difference is that deleted
+/// blobs may be evicted earlier.
 #[test]
 fn a_neighbour_changes_neither_what_a_namespace_stores_nor_which_pushes_succeed() {
     let mut refusals = [0; 2];

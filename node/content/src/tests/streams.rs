@@ -1,4 +1,4 @@
-//! What a sender gives, and what a receiver takes.
+//! Tests of the blob transfer protocol.
 
 use driftless_core::testing::random::seeds;
 use driftless_core::testing::{EncodingTable, EncodingUse};
@@ -103,7 +103,7 @@ async fn changed_requests_get_a_part_of_a_blob_or_end_the_stream() {
     assert_eq!(ends.len(), 3, "{ends:?}");
 }
 
-/// Returns the bytes with which a receiver asks for the size of a blob.
+/// Returns the encoded request for a blob's size.
 async fn request_for(id: &BlobId, doubts: bool) -> Vec<u8> {
     let mut request = vec![];
     let unanswered = Source::new(tokio::io::join(tokio::io::empty(), &mut request)).size(id, doubts).await;
@@ -111,7 +111,7 @@ async fn request_for(id: &BlobId, doubts: bool) -> Vec<u8> {
     request
 }
 
-/// Returns whether a sender takes these bytes, and its answers.
+/// Feeds raw requests to a sender, and returns whether it accepted them and its responses.
 async fn answers(hub: &Content, requests: &[u8]) -> (bool, Vec<u8>) {
     let mut answers = vec![];
     (serve(hub, &Peer(None), tokio::io::join(requests, &mut answers)).await.is_ok(), answers)

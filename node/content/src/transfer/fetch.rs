@@ -13,40 +13,40 @@ use super::{BUSY, DISK_BYTES, HELD, MISSING, Request, Traffic, in_time, violatio
 use crate::blobs::{BlobError, Incoming};
 use crate::{BlobId, on_disk};
 
-/// Longest time for which pieces gather in memory while further ones arrive. A break loses them.
+/// Maximum time for which received chunks are buffered in memory before being written. An interruption loses them.
 const GATHER: Duration = Duration::from_millis(50);
 
-/// A stream to a peer that serves blobs.
+/// Client for downloading blobs from one peer over a stream.
 #[derive(Debug)]
 pub struct Source<S> {
     stream: S,
     window: Window,
 }
 
-/// The reason why a fetch stopped. The store keeps the bytes that have arrived, unless they are wrong.
+/// Error from fetching a blob. Data already written is kept for resumption, unless it is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// The peer does not give the blob.
+    /// The peer does not have the blob, or does not serve it to this node.
     #[error("it does not hold the content")]
     Missing,
-    /// The peer serves too many others.
+    /// The peer is serving too many other nodes.
     #[error("it serves too many others")]
     Busy,
     /// The stream failed.
     #[error("the link failed: {0}")]
     Link(#[from] io::Error),
-    /// This node's store refused.
+    /// The local blob store rejected the write.
     #[error(transparent)]
     Store(#[from] BlobError),
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Source<S> {
-    /// Takes a new stream.
+    /// Wraps a newly opened stream to a peer.
     pub fn new(stream: S) -> Self {
         Self { stream, window: Window::new() }
     }
 
-    /// Asks for the size of a blob. With `doubts`, the peer first hashes its copy.
+    /// Requests the size of a blob. With `reverify`, the peer first verifies its copy.
     ///
     /// The stream stays usable after [`FetchError::Missing`].
     pub async fn size(&mut self, id: &BlobId, doubts: bool) -> Result<u64, FetchError> {
@@ -54,9 +54,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Source<S> {
         self.answer().await
     }
 
-    /// Fetches the rest of a blob, and asks for no further piece from `until` on. No byte is under way afterwards.
+    /// Downloads the rest of a blob, but stops requesting chunks at `until`. On return, no requests are in flight.
     ///
-    /// `round_trip` is that of the empty link. After an error, the caller drops the stream.
+    /// `round_trip` is the round-trip time of the idle link. After an error, the caller must drop the stream.
     pub async fn fill(
         &mut self,
         mut incoming: Incoming,
@@ -99,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Source<S> {
         in_time(self.stream.write_all(&request.encode())).await
     }
 
-    /// Reads the head of an answer, and returns the size of the blob.
+    /// Reads a response header, and returns the size of the blob.
     async fn answer(&mut self) -> Result<u64, FetchError> {
         match in_time(self.stream.read_u8()).await? {
             HELD => Ok(in_time(self.stream.read_u64()).await?),

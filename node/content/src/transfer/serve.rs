@@ -14,40 +14,40 @@ use super::{BUSY, DISK_BYTES, HELD, MISSING, Request, in_time, violation};
 use crate::blobs::{BlobError, Blobs};
 use crate::{BlobId, Content};
 
-/// Least time between two hashes of a blob that peers ask for, in milliseconds.
+/// Minimum interval between two peer-requested verifications of the same blob, in milliseconds.
 const DOUBT_AGAIN_MS: u64 = 60_000;
-/// Bytes of requests that the sender reads at a time.
+/// Size of the sender's read buffer for requests, in bytes.
 const REQUESTS_BYTES: usize = 512;
-/// Longest time whose unused rate a stream may use up later.
+/// Burst allowance of the rate limiter: the maximum idle time for which a stream can catch up.
 const BURST: Duration = Duration::from_millis(100);
 
-/// The peer of a stream, as its sender knows it.
+/// The receiving peer of a blob stream: its permissions, rate limit and connection statistics.
 pub trait Client: Sync {
-    /// Returns whether the peer may hold the releases of a namespace.
+    /// Returns whether the peer may download a namespace's releases.
     fn may_hold(&self, namespace: &str) -> bool;
-    /// Returns whether the peer is a hub, which also gets the blobs of repositories.
+    /// Returns whether the peer is a hub, which may also download the blobs of repositories.
     fn is_hub(&self) -> bool {
         false
     }
-    /// Returns the most bytes a second for this peer, events included.
+    /// Returns the peer's rate limit in bytes per second, which replicated events also count against.
     fn rate_limit(&self) -> Option<u64>;
-    /// Returns the bytes that its connection has sent so far.
+    /// Returns the total number of bytes sent so far on the connection to the peer.
     fn sent_bytes(&self) -> u64;
     /// Returns the wall clock, in milliseconds since 1970.
     fn now_ms(&self) -> u64;
 }
 
-/// A blob that a stream has asked for last.
+/// The open file and read-ahead buffer of the blob that a stream requested last.
 struct Open {
     id: BlobId,
     file: File,
     size: u64,
-    /// The bytes that the sender has read last, and their place.
+    /// The read-ahead buffer, which starts at `offset` in the blob.
     bytes: Vec<u8>,
     offset: u64,
 }
 
-/// Answers the requests of a stream until it ends. A site gets only blobs that a release of its namespace names.
+/// Serves blob requests until the stream ends. An edge gets only blobs that a release in its namespace references.
 pub async fn serve(
     content: &Content,
     client: &impl Client,
@@ -80,7 +80,7 @@ pub async fn serve(
             Err(BlobError::Wrong(what)) => return Err(violation(&what)),
             Err(error) => {
                 if !matches!(error, BlobError::Missing) {
-                    tracing::warn!(%error, "a blob cannot be read for a peer");
+                    tracing::warn!(%error, "cannot read a blob for a peer");
                 }
                 in_time(stream.write_u8(MISSING)).await?;
             }
@@ -89,13 +89,13 @@ pub async fn serve(
     Ok(())
 }
 
-/// Tells the peer of a stream to come back later.
+/// Reads one request and responds that this node is busy, so that the peer retries later.
 pub async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     in_time(Request::read(&mut stream)).await?;
     in_time(stream.write_u8(BUSY)).await
 }
 
-/// Reads the piece of a request, and the bytes behind it for the next ones.
+/// Reads the requested chunk from disk, with read-ahead for subsequent requests.
 fn read(blobs: &Blobs, request: &Request, last: Option<Open>, now_ms: u64) -> Result<Open, BlobError> {
     let Request { id, offset, length, doubts } = request;
     let doubt = || blobs.doubt(id, now_ms.saturating_sub(DOUBT_AGAIN_MS), now_ms);
@@ -130,10 +130,10 @@ impl Open {
     }
 }
 
-/// Keeps a connection to its rate limit. Blobs get what events and headers leave of it.
+/// Rate limiter for blob responses, which get the bandwidth that events and headers leave on the connection.
 struct Pace {
     due: Instant,
-    /// The connection's count of sent bytes, with those that it has yet to send.
+    /// Bytes already charged against the rate limit: those that the connection has sent, plus queued responses.
     charged_bytes: u64,
 }
 

@@ -1,33 +1,33 @@
-//! How many bytes of blobs may be under way: what the link carries in its round trip and a little more.
+//! Delay-based flow control for blob downloads: keeps the bytes in flight slightly above the bandwidth-delay product.
 //!
-//! Further bytes would wait in a queue of the link, and a change of policy would wait behind them. A piece arrives
-//! after all that were asked for before it. So its delay tells the least rate of the link, and the window never
-//! grows beyond that rate.
+//! More would only wait in the link's queue and delay configuration changes behind them. Chunks arrive in request
+//! order, so each chunk's latency gives a lower bound on the link's bandwidth, and the window never grows beyond that
+//! bound.
 
 use std::time::Duration;
 
 use super::PIECE_BYTES_MAX;
 
-/// Longest time for which blobs may fill the link's queue. It leaves a fifth of 100 ms for headers and jitter.
+/// Maximum queueing delay that blobs may cause. Of a 100 ms budget, it leaves a fifth for headers and jitter.
 const QUEUE: Duration = Duration::from_millis(80);
-/// Smallest piece, in bytes: about one packet.
+/// Minimum chunk size, in bytes: about one packet.
 const PIECE_BYTES_MIN: u32 = 1 << 10;
-/// Largest window, in bytes. It leaves a quarter of a connection's send window to events.
+/// Maximum window size, in bytes. It leaves a quarter of the connection's send window for events.
 const BYTES_MAX: u32 = 192 << 10;
 
 #[derive(Debug)]
 pub(super) struct Window {
     bytes: u32,
     under_way: u32,
-    /// The number of pieces in a window. Each takes a quarter of [`QUEUE`] on a full link.
+    /// Number of chunks per window, chosen so that each takes a quarter of [`QUEUE`] on a saturated link.
     pieces: u32,
 }
 
-/// A piece that was asked for.
+/// A chunk that has been requested but not yet received.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Piece {
     pub(super) length: u32,
-    /// Its own bytes and those before it that were under way then.
+    /// Bytes in flight when the chunk was requested, including its own.
     behind: u32,
 }
 
@@ -36,11 +36,11 @@ impl Window {
         Self { bytes: PIECE_BYTES_MIN, under_way: 0, pieces: 4 }
     }
 
-    /// Returns the next piece of the remaining bytes, if the window has room for it.
+    /// Reserves the next chunk of the `remaining` bytes, or returns `None` if the window is full.
     pub(super) fn ask(&mut self, remaining: u64) -> Option<Piece> {
         let usual = (self.bytes / self.pieces).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
         let room = self.bytes.saturating_sub(self.under_way);
-        // The last piece takes what is left of the window. Only bytes that are under way let the window grow.
+        // The last chunk fills the rest of the window, because the window can grow only if it is fully used.
         let length = if room < usual + usual / 2 { room.min(PIECE_BYTES_MAX) } else { usual };
         let length = length.min(u32::try_from(remaining).unwrap_or(u32::MAX));
         if length == 0 || room < usual / 2 {
@@ -50,7 +50,8 @@ impl Window {
         Some(Piece { length, behind: self.under_way })
     }
 
-    /// Takes note of a piece that arrived after `delay`. `round_trip` is that of the empty link.
+    /// Adjusts the window for a chunk that arrived `delay` after its request. `round_trip` is the round-trip time of
+    /// the idle link.
     pub(super) fn arrived(&mut self, piece: Piece, delay: Duration, round_trip: Duration) {
         self.under_way -= piece.length;
         let allowed = round_trip + QUEUE;
@@ -73,8 +74,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs a window over a link with a queue. Returns the longest wait in the queue, and the share of the rate
-    /// that the window used. Both are of the last 20 of 60 seconds, and the link has its second rate from 20 on.
+    /// Simulates a 60-second download over a link with a queue, whose rate changes to `kbit[1]` after 20 seconds.
+    /// Returns the maximum queueing delay and the link utilisation during the last 20 seconds.
     fn over_a_link(kbit: [u64; 2], round_trip_ms: u64) -> (Duration, f64) {
         let round_trip = Duration::from_millis(round_trip_ms);
         let mut window = Window::new();
