@@ -1,14 +1,14 @@
-//! The QUIC shell: carries frames between an engine and the network, and makes no decisions of its own.
+//! The QUIC transport, which carries frames between an engine and the network and makes no protocol decisions.
 //!
-//! A session is one long-lived bidirectional stream on one connection. The shell cuts frames from the stream
-//! and delivers them in order, in batches as they arrive. The engine's frames pass through a bounded queue
-//! and leave in few writes.
+//! A session is one long-lived bidirectional stream on one connection. The transport splits the stream into frames and
+//! delivers them in order, in batches as they arrive. Outgoing frames pass through a bounded queue and are coalesced
+//! into few writes.
 //!
-//! The engine counts events as in flight until the peer acknowledges them. Queue, send buffer and network
-//! together therefore never hold more of them than its window. The size of single events does not matter.
+//! The engine counts events as in flight until the peer acknowledges them. Queue, send buffer and network together
+//! therefore never contain more than its send window, whatever the size of single events.
 //!
-//! The session ends when either direction ends, or when the peer stays silent for too long. The node itself
-//! manages certificates and addresses.
+//! The session ends when either direction ends, or when the peer stays silent for too long. The caller manages
+//! certificates and addresses.
 
 mod pulse;
 mod setup;
@@ -25,30 +25,30 @@ use crate::proto::frame::{FRAME_BYTES_MAX, frame_length};
 pub use pulse::Pulse;
 pub use setup::{PING_EVERY, client_config, endpoint_config, server_config, transport};
 
-/// Most frames in the queue to one peer. The engine keeps fewer in flight, and a peer that needs more is
-/// disconnected.
+/// Capacity of the outgoing queue to one peer, in frames. The engine keeps fewer in flight, and a peer that overflows
+/// the queue is disconnected.
 pub const OUTGOING_FRAMES_MAX: usize = 1_024;
-/// Most bytes that one read takes from a stream.
+/// Maximum number of bytes per read from a stream.
 const READ_BYTES: usize = 64 * 1024;
-/// Largest write into which the shell combines frames.
+/// Size in bytes up to which frames are coalesced into one write.
 const WRITE_BYTES: usize = 64 * 1024;
-/// Longest time until the dialler must have opened the session's stream.
+/// Timeout for the dialler to open the session's stream.
 const OPENING: Duration = Duration::from_secs(10);
-/// Longest time for delivering the last frames of a closed session.
+/// Timeout for delivering the last frames of a closed session.
 const DRAIN: Duration = Duration::from_secs(2);
 /// Reason for the end of a session whose peer was killed and restarted.
 const RESTARTED: &str = "the peer was restarted";
-/// Longest time for which a peer may accept no bytes.
+/// Maximum time for which a peer may accept no bytes before the session ends.
 const STUCK: Duration = Duration::from_secs(120);
 
-/// A request of the engine to the shell.
+/// A request from the engine to the QUIC transport.
 #[derive(Debug)]
 pub enum Outgoing {
     /// Write one frame.
     Frame(Vec<u8>),
     /// Write all queued frames, then close the connection.
     Close {
-        /// Code of the close, for the peer.
+        /// Numeric close reason for the peer.
         code: u32,
         /// Reason for the close, for the peer's operator.
         reason: String,
@@ -64,10 +64,10 @@ pub enum Side {
     Accepted,
 }
 
-/// The end of a session.
+/// Why a session ended, and how long its peer had been silent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ended {
-    /// The reason.
+    /// Human-readable close reason.
     pub reason: String,
     /// How long the peer had been silent at that time.
     pub silent: Duration,
@@ -75,8 +75,8 @@ pub struct Ended {
 
 /// Runs a session until it ends, and returns the reason.
 ///
-/// `deliver` receives complete frames. The shell waits for it before it reads more, so a busy node slows its
-/// peers down instead of queueing. It returns false to end the session.
+/// `deliver` receives complete frames, and returns false to end the session. It is awaited before the next read, so a
+/// busy node applies backpressure to its peers instead of queueing.
 pub async fn run<F, D>(
     connection: &Connection,
     side: Side,
@@ -90,7 +90,7 @@ where
     run_with(connection, side, outgoing, deliver, &Pulse::new(PING_EVERY)).await
 }
 
-/// Runs a session as [`run`] does. Other tasks can see in `pulse` when the peer was last heard.
+/// Runs a session as [`run`] does, and lets other tasks read from `pulse` when the peer was last seen.
 pub async fn run_with<F, D>(
     connection: &Connection,
     side: Side,
@@ -139,7 +139,7 @@ where
     // The peer's reason for closing says more than a lost stream. Closing the connection would hide it.
     let reason = match connection.close_reason() {
         Some(why @ ConnectionError::ApplicationClosed(_)) => why.to_string(),
-        // The peer does not know the connection, so it is a new run of that node.
+        // A stateless reset means that the peer does not know the connection, so it has restarted.
         Some(ConnectionError::Reset) => RESTARTED.to_owned(),
         _ => reason,
     };
@@ -151,7 +151,7 @@ where
     Ended { reason, silent }
 }
 
-/// Returns how long the peer was silent before its connection ended by itself.
+/// Returns how long the peer had been silent if the connection timed out, and zero otherwise.
 fn silence(connection: &Connection, pulse: &Pulse) -> Duration {
     match connection.close_reason() {
         Some(ConnectionError::TimedOut) => pulse.silent(),
@@ -200,7 +200,7 @@ async fn write_frames(send: &mut SendStream, outgoing: &mut mpsc::Receiver<Outgo
     "closed by this node".to_owned()
 }
 
-/// Cuts frames from the stream and delivers them until the stream ends. Returns the reason.
+/// Splits the stream into frames and delivers them until it ends. Returns the reason.
 async fn read_frames<F, D>(mut receive: RecvStream, mut deliver: F) -> String
 where
     F: FnMut(Vec<Vec<u8>>) -> D,
@@ -208,7 +208,7 @@ where
 {
     let mut buffer: Vec<u8> = Vec::new();
     loop {
-        // These bytes belong to the connection, so a waiting session holds no buffer.
+        // The chunk is the connection's memory, so an idle session needs no read buffer.
         let chunk = match receive.read_chunk(READ_BYTES, true).await {
             Ok(Some(chunk)) => chunk.bytes,
             Ok(None) => return "the peer ended the session".to_owned(),

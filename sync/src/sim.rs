@@ -1,17 +1,18 @@
-//! A simulated fleet in virtual time: the real engines and replicas on simulated links, disks and clocks.
+//! Deterministic simulation of a fleet in virtual time: the real engines and replicas on simulated links, disks and
+//! clocks.
 //!
 //! A [`Scenario`] and a seed determine a run completely, including the hash of all its steps.
 //!
-//! Connections are ordered streams that break and stall, as those of QUIC do. On links that a scenario marks
-//! as faulty, single frames are also lost, repeated, delayed or damaged. Our transports never do that. The
-//! engine ends such a session.
+//! Connections are ordered streams that break and stall, as those of QUIC do. On links that a scenario marks as faulty,
+//! single frames are also lost, repeated, delayed or damaged. Real transports never do that, and the engine ends such a
+//! session.
 //!
-//! Nodes crash and keep their durable data. They also start from older images of their disks, or twice from
-//! one disk. Keys, signatures and enrolments are real. Replicas share the results of signature checks.
+//! Nodes crash and keep their durable data. They also start from older images of their disks, or twice from one disk.
+//! Keys, signatures and enrolments are real. Replicas share the results of signature checks.
 //!
-//! [`Churn`] also changes the fleet itself: its paths, its members, their interest and their releases.
+//! [`Churn`] also changes the fleet itself: its network paths, its members, their interest and their releases.
 //!
-//! Virtual time has no processor. The simulation therefore measures counts and bytes, but no computing times.
+//! CPU time is not modelled, so the simulation measures counts and bytes, but no computing times.
 //!
 //! ```
 //! use driftless_sync::sim::{Scenario, run};
@@ -55,13 +56,13 @@ const STEP_MS: u64 = 1_000;
 const NODES_COMPARED: usize = 64;
 /// Number of nodes whose stores are checked after churn.
 const STORES_CHECKED: usize = 2;
-/// Bytes of a greeting for each scope beyond those of every edge.
+/// Handshake bytes allowed for each scope that an edge has beyond the default ones.
 const GREETING_BYTES_PER_SCOPE: u64 = 50;
-/// Number of nodes that reconnect to measure their greeting.
+/// Number of edges that reconnect so that their handshake size can be measured.
 const NODES_RECONNECTED: usize = 5;
 /// Time for which an idle fleet is observed.
 const IDLE_MS: u64 = 60_000;
-/// Most observations of a fleet with copied nodes until it is idle in two consecutive ones.
+/// Maximum number of observation periods for a fleet with cloned nodes to be idle in two consecutive ones.
 const IDLE_TRIES: u32 = 6;
 
 /// Runs a scenario and checks every property.
@@ -69,12 +70,12 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<Report, Failure> {
     run_watched(scenario, seed, &mut |_| {})
 }
 
-/// Runs a scenario in a fleet that changes meanwhile, and checks every property.
+/// Runs a scenario while `churn` changes the fleet, and checks every property.
 pub fn run_with_churn(scenario: &Scenario, churn: &Churn, seed: u64) -> Result<Report, Failure> {
     run_world(World::new(scenario, churn, seed), seed, &mut |_| {})
 }
 
-/// Runs a scenario and regularly passes its progress to `look`, which has no effect on the run.
+/// Runs a scenario and regularly passes its progress to `on_progress`, which has no effect on the run.
 pub fn run_watched(scenario: &Scenario, seed: u64, look: &mut dyn FnMut(Glance)) -> Result<Report, Failure> {
     run_world(World::new(scenario, &Churn::default(), seed), seed, look)
 }
@@ -156,8 +157,8 @@ fn check_everything(world: &World) -> Result<u64, Broken> {
 
 /// Checks that an idle fleet does no work.
 ///
-/// Two machines with one key compete for their site's uplink for a while. A fleet with such copies must come
-/// to rest first.
+/// Two machines with one key compete for their site's uplink for a while, so a fleet with such clones is first given
+/// time to stabilise.
 fn idle(world: &mut World) -> Result<(), Broken> {
     let (mut tries, wanted) = if world.scenario.faults.copies == 0 { (1, 1) } else { (IDLE_TRIES, 2) };
     let mut quiet = 0;
@@ -174,7 +175,8 @@ fn idle(world: &mut World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Checks that an idle fleet does no work, and that a reconnect without new events costs only a greeting.
+/// Checks that an idle fleet does no work, and that a reconnect without new events costs only a handshake. Returns the
+/// largest handshake in bytes.
 fn idle_and_reconnect(world: &mut World) -> Result<u64, Broken> {
     world.heal(world::churn::paths::LASTING)?;
     // Pending announcements, acknowledgements and reconnects must finish first.

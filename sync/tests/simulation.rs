@@ -1,9 +1,9 @@
 //! Long runs of the simulator.
 //!
 //! `DRIFTLESS_SEEDS` sets the number of seeds for each scenario, and `DRIFTLESS_SEED` repeats one. `DRIFTLESS_SITES`
-//! sets the size of the large fleet. `tests/seeds.txt` lists seeds that once found a fault. They run every time
-//! in the second tier, whose numbers the constants below are. The first tier runs one seed of each scenario, and
-//! `.ci/long` hundreds.
+//! sets the size of the large fleet. `tests/seeds.txt` lists regression seeds, which always run in the second test
+//! tier. The constants below are that tier's numbers. The first tier runs one seed of each scenario, and `.ci/long`
+//! hundreds.
 #![cfg(feature = "sim")]
 #![allow(clippy::unwrap_used)]
 
@@ -104,7 +104,7 @@ fn each_seed(scenario: &Scenario, seeds: u64) -> Vec<Report> {
     each_run(&scenario.name, seeds, |seed| run(scenario, seed))
 }
 
-/// Runs the remembered seeds and the new ones. The test fails with a list of all failing seeds.
+/// Runs the regression seeds and the new ones. The test fails with a list of all failing seeds.
 fn each_run(name: &str, seeds: u64, run: impl Fn(u64) -> Outcome + Sync) -> Vec<Report> {
     let seeds: Vec<u64> = match from_environment("DRIFTLESS_SEED") {
         Some(seed) => vec![seed],

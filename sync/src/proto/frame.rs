@@ -1,12 +1,12 @@
-//! Frames: what stands on the wire, byte by byte.
+//! Wire format of the sync protocol's frames.
 //!
 //! ```text
 //! frame = length varint | type u8 | number varint | body | check [4]
 //! ```
-//! `length` counts everything behind it and is at most 1 MiB. `number` counts the frames of one direction of a session
-//! from 0. So a lost, repeated or reordered frame ends the session, and no node misreads it. `check` is the start of
-//! BLAKE3 over type, number and body: the transport is encrypted and reliable, so a mismatch is a fault of software or
-//! memory on the way. A node skips a frame of unknown type by its length. So a session survives a newer peer.
+//! `length` counts all bytes after it and is at most 1 MiB. `number` counts the frames of one direction of a session
+//! from 0, so a lost, repeated or reordered frame ends the session instead of being misread. `check` is a prefix of the
+//! BLAKE3 hash of type, number and body. The transport is encrypted and reliable, so a mismatch indicates a software or
+//! memory fault. A frame of unknown type is skipped, which lets a session work with a newer peer.
 
 mod cells;
 pub mod codec;
@@ -28,128 +28,130 @@ use super::frame::watermark::WatermarkFrame;
 use super::interest::{INTEREST_SCOPES_MAX, Interest};
 use super::reconciliation::iblt::{Cell, Item};
 
-/// Largest frame without its length prefix, in bytes.
+/// Maximum size of a frame without its length prefix, in bytes.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Most scopes that one frame lists.
+/// Maximum number of scopes listed in one frame.
 pub const FRAME_SCOPES_MAX: usize = 16_384;
-/// Most frames that one acknowledgement calls incomplete.
+/// Maximum number of frames that one acknowledgement can report as incomplete.
 pub const INCOMPLETE_MAX: usize = 4_096;
-/// Longest text of a scope, in bytes.
+/// Maximum length of a scope name, in bytes.
 pub const SCOPE_BYTES_MAX: usize = 160;
-/// Longest reason in a farewell, in bytes.
+/// Maximum length of the reason in a `Bye` frame, in bytes.
 pub const REASON_BYTES_MAX: usize = 512;
 
-/// Most cells that describe a replica, 32 bytes each in memory. They tell about 3,000 differences.
+/// Number of cells in a replica's IBLT, 32 bytes each in memory. They can decode about 3,000 differences.
 pub(crate) const SKETCH_CELLS: usize = 4_096;
 
-/// The start of a scope's digest: enough to tell that two vectors differ.
+/// Truncated digest of a scope, long enough to detect that two version vectors differ.
 pub type ShortDigest = [u8; 16];
 
-/// The start of the hash of a scope's name: names one among those that a peer holds.
+/// Truncated hash of a scope's name, by which a peer looks the scope up among those that it stores.
 pub type ScopeTag = [u8; 4];
 
 /// One message of a session.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Frame {
-    /// The first frame of each direction.
+    /// The handshake, which is the first frame in each direction.
     Hello(Hello),
-    /// What the sender holds of a scope.
+    /// The sender's version vector of a scope.
     Vector {
         /// The scope.
         scope: Scope,
-        /// What the sender durably holds of it.
+        /// The events of the scope that the sender has stored durably.
         vector: Vector,
-        /// What the sender expects in return.
+        /// The response that the sender expects.
         ask: Ask,
     },
-    /// The sender starts a scope again from here, as an [`Ask::Restart`] demanded.
+    /// Marks the point from which the sender retransmits a scope, as requested by [`Ask::Restart`].
     Restarted {
         /// The scope.
         scope: Scope,
     },
-    /// Records of the log, in the sender's order.
+    /// Log records, in the order of the sender's log.
     Events {
-        /// The encoded records: see [`super::frame::codec`]. To read them takes what came before.
+        /// The encoded records: see [`super::frame::codec`]. Decoding may need the previous frames as a compression
+        /// prefix.
         body: Vec<u8>,
     },
-    /// Everything in the event frames up to a number is durable.
+    /// Cumulative acknowledgement that the event frames up to a number are durable.
     Ack {
-        /// Number of the last frame that is acknowledged.
+        /// Number of the last acknowledged frame.
         through: u64,
-        /// Numbers of frames of which something was left out, because it lacks what comes before it;
-        /// a vector follows.
+        /// Numbers of the frames from which events were skipped because their predecessors are missing. A version
+        /// vector follows.
         incomplete: Vec<u64>,
     },
-    /// The sender holds all that the receiver said to hold of some scopes. This takes the place of the sender's
-    /// vectors.
+    /// Reports that the sender stores everything that the receiver advertised for some scopes. It replaces the sender's
+    /// version vectors for them.
     Covers {
         /// The scopes.
         scopes: Vec<Scope>,
     },
-    /// Cells of the sketch of everything that the sender holds.
+    /// Cells of the IBLT over all scopes that the sender stores.
     Cells(Cells),
-    /// The receiver's cells are too few to tell what differs.
+    /// Requests more IBLT cells, because those received do not decode the difference.
     More {
-        /// How many are wanted, those that were sent included.
+        /// Total number of cells requested, including those already sent.
         cells: usize,
     },
-    /// What the sender found by cells or a page. Of what is not named the sender holds all that they describe.
+    /// The differences that the sender decoded from IBLT cells or a page. For scopes not listed, it stores everything
+    /// that these describe.
     Found(Found),
-    /// All that the sender holds, in order, from where the last page ended: for replicas that differ in
-    /// more than a sketch tells.
+    /// The next page of a sorted list of the sender's scopes. Used when the replicas differ by more than the IBLT can
+    /// decode.
     Page {
-        /// Each scope with what is held of it, ascending.
+        /// Each scope with its summary, in ascending order.
         scopes: Vec<(Scope, Held)>,
-        /// Whether there are no more.
+        /// Whether this is the last page.
         last: bool,
     },
     /// The sender's interest changed.
     Interest {
-        /// Scopes that it wants from now on, with what it has of them.
+        /// Scopes added to the interest, each with a summary of what the sender already stores.
         added: Vec<(Scope, Held)>,
-        /// Scopes that it has left.
+        /// Scopes removed from the interest.
         removed: Vec<Scope>,
     },
-    /// Heads that the sender durably holds and does not push.
+    /// Chain heads that the sender has stored durably but does not push. The receiver fetches them if needed.
     Announce(Vec<(Scope, Vector)>),
-    /// Between hubs: what the sender's own sessions tell of sites.
+    /// Between hubs: the presence of sites, as seen by the sender's own sessions.
     Presence(Vec<Told>),
-    /// Between hubs: the connected sites that lack something which the sender holds. `None` if they are too many.
+    /// Between hubs: the sender's connected sites that lack some of its events. `None` if there are too many to list.
     Behind(Option<Vec<Scope>>),
     /// Between nodes of one site: whether the sender has a session with a hub.
     Uplink(bool),
-    /// A hub asks another how far events have come.
+    /// Between hubs: a query about how far events have propagated.
     Inquiry {
-        /// Counts the inquiries of one direction.
+        /// Sequence number of the query, counted per direction.
         number: u64,
-        /// What it asks.
+        /// The query.
         question: Question,
     },
-    /// The answer to an inquiry.
+    /// The response to a [`Frame::Inquiry`].
     Answer {
-        /// The inquiry's number.
+        /// Sequence number of the query.
         number: u64,
-        /// What is so.
+        /// The response.
         answer: Answer,
     },
-    /// A request for the receiver's complete state, or the sender's own.
+    /// A request for the receiver's complete state, or a report of the sender's.
     Watermark(WatermarkFrame),
-    /// The sender ends the session.
+    /// Closes the session.
     Bye {
-        /// Why, as a number.
+        /// Numeric close reason.
         code: u32,
-        /// Why, for people.
+        /// Human-readable close reason.
         reason: String,
     },
-    /// A frame of a newer protocol; skipped.
+    /// A frame type of a newer protocol version, which is skipped.
     Unknown {
-        /// Its type.
+        /// The type byte.
         code: u8,
     },
 }
 
 impl Frame {
-    /// Whether a peer that owes something may have given it by this.
+    /// Returns whether this frame can be a response that the receiver is waiting for, and so resets its stall timer.
     pub(crate) fn is_answer(&self) -> bool {
         match self {
             Self::Ack { .. } | Self::Vector { .. } | Self::Covers { .. } | Self::Restarted { .. } => true,
@@ -161,7 +163,8 @@ impl Frame {
         }
     }
 
-    /// Whether this may tell a hub that the sender holds more events, or has other sites. [`Frame::Behind`] follows.
+    /// Returns whether this frame may show a hub that the sender has more events or different sites. That outdates the
+    /// last [`Frame::Behind`], so a new one follows.
     pub(crate) fn outdates_behind(&self) -> bool {
         !matches!(
             self,
@@ -174,57 +177,58 @@ impl Frame {
     }
 }
 
-/// Scopes that differ, by their tags.
+/// Result of a set reconciliation step: the scopes that differ, identified by their tags.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Found {
-    /// The sender's vectors of these follow, or, if a page told, were sent before.
+    /// Scopes that both sides store differently. The sender's version vectors follow, or were already sent if this
+    /// responds to a page.
     pub differing: Vec<ScopeTag>,
-    /// Of these the sender holds nothing.
+    /// Scopes of which the sender stores nothing.
     pub lacking: Vec<ScopeTag>,
-    /// Of these the sender never held what was described. What it holds itself, as items of its sketch: the receiver
-    /// may have held that once, and speaks next.
+    /// The sender's own IBLT items for scopes in which it was never in the receiver's state. The receiver may recognise
+    /// them as earlier states of its own, and responds next.
     pub items: Vec<Item>,
 }
 
-/// Consecutive cells of a sketch.
+/// A range of consecutive cells of an IBLT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cells {
-    /// The root digest of what is described; stands in the first frame of cells only.
+    /// Root digest of the sender's replica. Present only in the first frame of cells.
     pub root: Option<ShortDigest>,
-    /// How many cells were sent before.
+    /// Index of the first cell, which is the number of cells already sent.
     pub first: usize,
-    /// How many scopes the sender holds. From that follows a count for each cell, and cells are written as the
-    /// difference to it.
+    /// Number of scopes that the sender stores. It determines each cell's expected count, and counts are encoded as the
+    /// deviation from it.
     pub scopes: u64,
     /// The cells.
     pub cells: Vec<Cell>,
 }
 
-/// What the sender of a vector expects in return.
+/// The response that the sender of a version vector expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ask {
-    /// Nothing but what it lacks.
+    /// Only the events that the sender lacks.
     Nothing,
-    /// The receiver's vector, unless it was sent already, and what it lacks.
+    /// The receiver's version vector, unless already sent, and the events that the sender lacks.
     Reply,
-    /// Everything that it lacks, whatever was sent before: it could not use some of it.
+    /// All events that the sender lacks, including those already sent, because it could not apply some of them.
     Restart,
 }
 
-/// Versions, fleet, interest and what is held.
+/// The handshake: supported versions, fleet, interest, and a summary of the sender's replica.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Hello {
-    /// Lowest and highest protocol version that the sender speaks.
+    /// Lowest and highest protocol version that the sender supports.
     pub protocol: (u32, u32),
-    /// Lowest and highest schema version that the sender executes.
+    /// Lowest and highest schema version whose events the sender can apply.
     pub schema: (u32, u32),
-    /// The fleet.
+    /// The sender's fleet.
     pub fleet: FleetId,
-    /// The sender's boot: tells a reconnecting node from a copy of it.
+    /// The sender's writer epoch, which distinguishes a reconnecting node from a clone of it.
     pub boot: Boot,
     /// The sender's interest.
     pub interest: Interest,
-    /// What the sender holds.
+    /// Summary of the sender's replica.
     pub holdings: Holdings,
     /// The capability `entries`, in the form that release 0.2.0 sends and reads.
     pub knows_entries: bool,
@@ -234,20 +238,21 @@ pub struct Hello {
     pub capabilities: Capabilities,
 }
 
-/// What a node holds of a scope, in short. A peer that holds more knows what that is, if it once held the same.
+/// Summary of the events that a node stores in one scope. A peer that was once in the same state can derive from it
+/// which events the node lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Held {
-    /// How many events.
+    /// Number of events.
     pub events: u64,
-    /// The start of the digest of their vector.
+    /// Truncated digest of the scope's version vector.
     pub digest: ShortDigest,
 }
 
-/// Digests of what a node holds.
+/// Summary of a node's replica, as sent in its handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Holdings {
-    /// Of each scope, in the order of the scopes: of those that the sender lists, or, if it is
-    /// interested in everything, of those that the receiver listed.
+    /// One summary per scope, in scope order: for the scopes that the sender lists or, if its interest is everything,
+    /// for those that the receiver listed.
     Scopes(Vec<Held>),
     /// One digest over all scopes.
     Root(ShortDigest),
@@ -274,10 +279,10 @@ const TYPE_BEHIND: u8 = 24;
 const TYPE_WATERMARK: u8 = 25;
 const CHECK_BYTES: usize = 4;
 
-/// Length in bytes of the first frame in `bytes`, its prefix included, once the prefix is there.
+/// Returns the length of the first frame in `bytes`, including its prefix, or `None` if the prefix is incomplete.
 ///
-/// The frame may reach beyond what has arrived. A shell reads until it has that many bytes and hands
-/// exactly these to the engine.
+/// The length may exceed what has arrived. The transport reads until it has that many bytes, and passes exactly those
+/// to the engine.
 pub fn frame_length(bytes: &[u8]) -> Result<Option<usize>, DecodeError> {
     let prefix = bytes.iter().take(4).position(|byte| byte & 0x80 == 0);
     if prefix.is_none() && bytes.len() < 4 {
@@ -308,7 +313,7 @@ pub(crate) fn encode(number: u64, frame: &Frame) -> Vec<u8> {
             body.text(scope.as_str());
             TYPE_RESTARTED
         }
-        Frame::Events { .. } => unreachable!("events are encoded once for many sessions, by encode_events"),
+        Frame::Events { .. } => unreachable!("event frames must be encoded with encode_events"),
         Frame::Ack { through, incomplete } => {
             body.varint(*through);
             body.varint(incomplete.len() as u64);
@@ -408,7 +413,7 @@ fn envelope(number: u64, code: u8, body: &[&[u8]]) -> Vec<u8> {
     frame.bytes
 }
 
-/// Reads exactly one frame with its prefix, and its number.
+/// Decodes exactly one length-prefixed frame, and returns its number and the frame.
 pub(crate) fn decode(bytes: &[u8]) -> Result<(u64, Frame), DecodeError> {
     let mut reader = Reader::new(bytes);
     let length = reader.varint("frame length")?;
@@ -506,7 +511,7 @@ fn decode_body(code: u8, reader: &mut Reader<'_>) -> Result<Frame, DecodeError> 
     })
 }
 
-/// Encodes tags or items.
+/// Encodes a counted list of fixed-size values, such as scope tags or IBLT items.
 fn encode_all<const N: usize>(body: &mut Writer, all: &[[u8; N]]) {
     body.varint(all.len() as u64);
     all.iter().for_each(|one| body.fixed(one));
@@ -545,7 +550,7 @@ fn decode_scope(reader: &mut Reader<'_>) -> Result<Scope, DecodeError> {
     reader.text(SCOPE_BYTES_MAX, "scope")?.parse().map_err(|_| reader.fault("scope"))
 }
 
-/// The start of a text, so many bytes at most.
+/// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
 pub(crate) fn clip(text: &str, bytes_max: usize) -> &str {
     let end = (0..=text.len().min(bytes_max)).rev().find(|at| text.is_char_boundary(*at));
     &text[..end.unwrap_or(0)]

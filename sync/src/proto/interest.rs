@@ -1,4 +1,4 @@
-//! Who a peer is, what it asks for, and what it may be given.
+//! Peer identity and role, the scopes that a peer wants (its interest), and the scopes that it may store.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,25 +6,25 @@ use std::fmt;
 use driftless_core::ids::Author;
 use driftless_core::name::{Scope, ScopeKind};
 
-/// Most scopes that one peer may list; a hub asks for everything instead.
+/// Maximum number of scopes in a peer's interest. A hub uses [`Interest::All`] instead.
 pub const INTEREST_SCOPES_MAX: usize = 4_096;
 
-/// A peer, by the key that the shell authenticated.
+/// Identifies a peer by the key that the transport authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PeerId(pub Author);
 
-/// Identifies a session; the shell counts them and never uses one twice.
+/// Identifies a session. The engine's caller assigns the ids and never reuses one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
-/// What the shell knows of a peer from its certificate, and who dialled.
+/// A peer's identity from its certificate, and the direction of the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
     /// The node key that the peer proved to own.
     pub key: Author,
     /// The role that its certificate names.
     pub kind: PeerKind,
-    /// Whether this node dialled; the dialler speaks first.
+    /// Whether this node dialled. The dialler sends its handshake first.
     pub dialled: bool,
 }
 
@@ -33,18 +33,18 @@ pub struct PeerInfo {
 pub enum PeerKind {
     /// A hub.
     Hub {
-        /// Its name.
+        /// The hub's name.
         name: String,
-        /// Its region.
+        /// The hub's region.
         region: String,
     },
     /// A node of a site.
     Site {
         /// The site's namespace.
         namespace: String,
-        /// The site.
+        /// The site's name.
         site: String,
-        /// The node within the site.
+        /// The node's name within the site.
         node: String,
     },
 }
@@ -55,13 +55,13 @@ impl PeerKind {
         matches!(self, Self::Hub { .. })
     }
 
-    /// The scope of the site that this is a node of; `None` for a hub.
+    /// Returns the scope of this node's site, or `None` for a hub.
     pub fn own_scope(&self) -> Option<Scope> {
         let Self::Site { namespace, site, .. } = self else { return None };
         Some(Scope::site(namespace, site))
     }
 
-    /// Tells whether this is a node of the same site as another one.
+    /// Returns whether both are nodes of the same site.
     pub(crate) fn is_of_site(&self, other: &Self) -> bool {
         let (Self::Site { namespace, site, .. }, Self::Site { namespace: n, site: s, .. }) = (self, other)
         else {
@@ -70,8 +70,8 @@ impl PeerKind {
         (namespace, site) == (n, s)
     }
 
-    /// Whether a node of this role may hold a scope: a hub any, a site what its namespace shares and
-    /// what is its own.
+    /// Returns whether a node of this role may store `scope`. A hub may store any; a site's node only the fleet scope,
+    /// its namespace's profiles and catalog, and its own site's scopes.
     pub fn may_hold(&self, scope: &Scope) -> bool {
         let Self::Site { namespace, site, .. } = self else { return true };
         match scope.kind() {
@@ -84,8 +84,8 @@ impl PeerKind {
         }
     }
 
-    /// Whether an operator who says `name` means this node: a hub's name, a site, `<site>.<node>`, or
-    /// either of these behind `<namespace>/`.
+    /// Returns whether `name`, as given by an operator, refers to this node. It may be a hub's name, `<site>` or
+    /// `<site>.<node>`, the last two optionally prefixed with `<namespace>/`.
     pub fn answers_to(&self, name: &str) -> bool {
         match self {
             Self::Hub { name: own, .. } => own == name,
@@ -102,7 +102,7 @@ impl PeerKind {
 }
 
 impl fmt::Display for PeerKind {
-    /// A hub's name; `<namespace>/<site>.<node>`.
+    /// Formats a hub as its name, and a site's node as `<namespace>/<site>.<node>`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Hub { name, .. } => f.write_str(name),
@@ -111,17 +111,17 @@ impl fmt::Display for PeerKind {
     }
 }
 
-/// The scopes that a node wants to hold.
+/// The scopes that a node wants to replicate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Interest {
-    /// Every scope, those of the future included.
+    /// Every scope, including those created later.
     All,
     /// These scopes, at most [`INTEREST_SCOPES_MAX`].
     Scopes(BTreeSet<Scope>),
 }
 
 impl Interest {
-    /// Whether a scope is wanted.
+    /// Returns whether the interest includes `scope`.
     pub fn contains(&self, scope: &Scope) -> bool {
         match self {
             Self::All => true,
@@ -129,7 +129,7 @@ impl Interest {
         }
     }
 
-    /// The scopes that are listed; none for [`Interest::All`].
+    /// Returns the explicitly listed scopes; none for [`Interest::All`].
     pub fn listed(&self) -> impl Iterator<Item = &Scope> {
         match self {
             Self::All => None,
@@ -140,11 +140,11 @@ impl Interest {
     }
 }
 
-/// The urgency of bytes, most urgent first. Frames of one session stay in order whatever their class:
-/// what is urgent is sent first, from the log.
+/// Priority class of a frame, highest first. It decides which scope is read from the log first; frames of one session
+/// are never reordered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Greetings, vectors, acknowledgements.
+    /// Handshakes, version vectors and acknowledgements.
     Control,
     /// The fleet's authority, hubs, revocations.
     Fleet,

@@ -1,49 +1,49 @@
-//! How much an engine may use: of sessions, windows, time, and what is remembered of peers.
+//! Resource limits and timeouts of the sync engine.
 
-/// Limits of an engine. Each names its unit.
+/// Resource limits and timeouts of a sync engine. Each field's name includes its unit.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Most sessions at a time; one more is refused.
+    /// Maximum number of concurrent sessions. Further ones are refused.
     pub sessions_max: usize,
-    /// Most bytes of events on their way to one peer without an acknowledgement, give or take a frame.
+    /// Maximum send window: unacknowledged bytes of events to one peer. One frame may exceed it.
     pub window_bytes: usize,
-    /// The same at the beginning of a session, before anything is known of the link.
+    /// Initial send window of a session, in bytes.
     pub window_bytes_first: usize,
-    /// The same on the slowest of links.
+    /// Minimum to which the send window shrinks on a slow link, in bytes.
     pub window_bytes_min: usize,
-    /// Most bytes of frames a second to one peer, on average; `None` for what the link carries. Events
-    /// wait for it, everything else counts and does not wait.
+    /// Maximum average send rate to one peer; `None` for no limit. All frames count towards it, but only events are
+    /// delayed.
     pub rate_bytes_per_second: Option<u64>,
-    /// Most frames of events on their way to one peer without an acknowledgement.
+    /// Maximum number of unacknowledged event frames to one peer.
     pub window_frames: usize,
-    /// About as many bytes of log are read for one frame.
+    /// Approximate maximum number of log bytes read for one frame.
     pub chunk_bytes: usize,
-    /// Most bytes of log that one call of [`super::Engine::handle`] reads for sending.
+    /// Maximum number of log bytes that one call of [`super::Engine::handle`] reads for sending.
     pub work_bytes_max: usize,
-    /// How long a peer may take to greet.
+    /// Timeout for a peer's handshake.
     pub greeting_ms: u64,
-    /// How long changes are gathered before hubs announce them to each other.
+    /// Time for which changes are batched before a hub announces them to other hubs.
     pub announce_ms: u64,
-    /// How long announced events may take another way before they are fetched.
+    /// Time to wait for announced events to arrive by another path before fetching them.
     pub fetch_ms: u64,
-    /// How long a peer may owe an answer without giving any.
+    /// Maximum time without any response while one is outstanding, after which the session ends.
     pub stalled_ms: u64,
-    /// How long sessions with two runs of one key last side by side until they count as two live nodes. The transport
-    /// has to give up a dead connection before.
+    /// Time for which sessions with two writer epochs of one key must overlap before they count as a duplicate node. It
+    /// must exceed the transport's idle timeout.
     pub twins_ms: u64,
-    /// Most demands of one peer per minute to start a scope again.
+    /// Maximum number of scope retransmissions (log scans) that one peer may request per minute.
     pub restarts_per_minute: u32,
-    /// Most peers that are remembered after they went.
+    /// Maximum number of disconnected peers whose status is kept.
     pub gone_max: usize,
-    /// Most bytes of events that a node of a site may leave behind at once.
+    /// Burst size of the write quota of a site's node: the bytes of events accepted from it at once.
     pub site_bytes_max: u64,
-    /// How many more bytes it may leave behind each second.
+    /// Rate at which the write quota of a site's node refills.
     pub site_bytes_per_second: u64,
-    /// How long changes of presence are gathered before hubs tell each other.
+    /// Time for which presence changes are batched before they are sent to other hubs.
     pub presence_ms: u64,
-    /// Most sites that are remembered to have been heard here, and as many of what other hubs told.
+    /// Maximum number of disconnected sites in this node's own presence table, and of sites reported by other hubs.
     pub presence_sites_max: usize,
-    /// Most other hubs whose presence is remembered.
+    /// Maximum number of other hubs whose presence is kept.
     pub presence_hubs_max: usize,
 }
 
@@ -74,5 +74,5 @@ impl Default for Limits {
     }
 }
 
-/// Time after which a session with a hub counts as having brought all of the own site, in milliseconds.
+/// Time after which a session with a hub is assumed to have delivered all events of this node's site, in milliseconds.
 pub(super) const CAUGHT_UP_MS: u64 = 10_000;

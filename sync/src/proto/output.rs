@@ -1,39 +1,39 @@
-//! What an engine wants done.
+//! Actions that the sync engine asks its caller to perform.
 
 use super::frame::inquiry::Answer;
 use super::interest::{Class, SessionId};
 use super::status::Condition;
 
-/// What an engine wants done.
+/// An action that the sync engine, which does no IO itself, asks its caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Send these bytes; frames of a session in this order.
+    /// Send a frame. The frames of a session must be sent in order.
     Send {
         /// The session.
         session: SessionId,
         /// One frame with its length prefix.
         bytes: Vec<u8>,
-        /// Its urgency.
+        /// The frame's priority class.
         class: Class,
     },
-    /// Close the connection after what was sent before; the session is over.
+    /// Close the connection after the frames already sent. The session has ended.
     Close {
         /// The session.
         session: SessionId,
-        /// Why, as a number.
+        /// Numeric close reason.
         code: u32,
-        /// Why, for people.
+        /// Human-readable close reason.
         reason: String,
     },
     /// Something that an operator should know; also kept in [`Engine::conditions`](super::Engine::conditions).
     Condition(Condition),
-    /// A hub has answered an [`Engine::inquire`](super::Engine::inquire).
+    /// A hub has responded to a query from [`Engine::inquire`](super::Engine::inquire).
     Answered {
         /// The session.
         session: SessionId,
-        /// The inquiry.
+        /// Sequence number of the query.
         number: u64,
-        /// What the hub says.
+        /// The hub's response.
         answer: Answer,
     },
 }

@@ -1,13 +1,11 @@
-//! Presence: which site was heard when, at this node and at the other hubs.
+//! Presence: which sites are connected to this node or another hub, and when the others were last seen.
 //!
-//! A site holds a *lease* at the hub that it has a session with: the site counts as heard for as long as the transport
-//! keeps that session. Afterwards it was heard when the session last was. Hubs tell each other of their own leases: all
-//! of them when their session begins, then those that change, gathered for a moment. An idle fleet says nothing. Hubs
-//! send ages, because clocks differ.
+//! A site has a *lease* at a hub for as long as the transport keeps their session open. Afterwards the lease records
+//! when the site was last seen. Hubs send each other their own leases: all of them when their session begins, then
+//! batches of changes, so an idle fleet sends nothing. They send ages instead of timestamps, because clocks differ.
 //!
-//! The word of another hub holds for as long as this node has a session with it. After that, its sites count as heard
-//! when the hub last was. Hubs keep nothing of this in the log or on disk. After a restart of a hub, the others tell it
-//! what it told them before.
+//! Another hub's reports are valid while this node has a session with it. After that, its sites count as last seen when
+//! that hub was. Presence is kept only in memory. When a hub restarts, the others send it back what it had reported.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,26 +19,26 @@ use super::interest::{PeerId, PeerInfo, PeerKind};
 use super::reason::Violation;
 use super::this_node::ThisNode;
 
-/// Pause between two frames of a long table, in milliseconds.
+/// Delay between two pages of a large presence table, in milliseconds.
 const PAGE_PAUSE_MS: u64 = 20;
 
-/// Whether a node or site is connected, or when it was last heard.
+/// Whether a node or site is connected, or when it was last seen.
 ///
-/// Times are those of the engine's clock in milliseconds. They may lie before its start: others were
-/// there already.
+/// Times are in milliseconds on the engine's clock. They are negative if another hub reports a time before this engine
+/// started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
-    /// A session is live: heard within the idle timeout of the transport.
+    /// A session is live, so the peer was seen within the transport's idle timeout.
     Connected,
     /// There is no session any more.
     Gone {
-        /// When it was heard last.
+        /// Time at which the peer was last seen.
         heard_ms: i64,
     },
 }
 
 impl Lease {
-    /// When the holder was heard, as of `now_ms`.
+    /// Returns the time at which the peer was last seen, which is `now_ms` while it is connected.
     pub fn heard_ms(&self, now_ms: u64) -> i64 {
         match self {
             Self::Connected => signed(now_ms),
@@ -54,30 +52,31 @@ impl Lease {
     }
 }
 
-/// Another hub, and what it told of the sites that it has or had sessions with.
+/// Another hub, and the leases that it reported for its current and former sites.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HubPresence {
-    /// Its name.
+    /// The hub's name.
     pub name: String,
-    /// Its region.
+    /// The hub's region.
     pub region: String,
-    /// Whether there is a session with it: as of when it can be asked.
+    /// This node's connection to the hub, which determines how fresh the hub's reports are.
     pub lease: Lease,
     boot: Boot,
     sites: Arc<BTreeMap<Scope, Lease>>,
 }
 
-/// A lease of a site, and who gave it.
+/// A site's lease, and the hub at which the site has it.
 #[derive(Debug, Clone, Copy)]
 pub struct Heard<'a> {
     /// The lease.
     pub lease: Lease,
-    /// The hub that the site has or had the session with; `None` if that is this node. What is known is
-    /// known as of when that hub was heard.
+    /// The hub that the site has or had a session with; `None` for this node. The lease is only as fresh as that hub's
+    /// last-seen time.
     pub hub: Option<&'a HubPresence>,
 }
 
-/// Everything that a node knows of presence. Cheap to clone: tables are shared until they change.
+/// The site leases known to a node: its own and those reported by other hubs. Cloning is cheap, because the tables are
+/// copy-on-write.
 #[derive(Debug, Clone, Default)]
 pub struct Presence {
     own: Arc<BTreeMap<Scope, Own>>,
@@ -89,43 +88,43 @@ pub struct Presence {
 struct Own {
     /// Live sessions with nodes of the site.
     sessions: usize,
-    /// When a session that has ended last was heard.
+    /// Latest last-seen time among the site's closed sessions.
     heard_ms: i64,
-    /// The number of its last change.
+    /// Sequence number of the lease's last change.
     change: u64,
 }
 
-/// What a node knows of presence, and what it has to tell other hubs.
+/// Maintains a node's presence tables and produces the updates for other hubs.
 #[derive(Debug, Default)]
 pub(crate) struct Teller {
     known: Presence,
-    /// The sites with a lease here by the number of their last change.
+    /// Sites with a lease at this node, keyed by the sequence number of their last change.
     changes: BTreeMap<u64, Scope>,
     next_change: u64,
     connected: usize,
 }
 
-/// How far another hub has been told.
+/// Progress of sending this node's presence to one other hub.
 #[derive(Debug, Default)]
 pub(crate) struct Telling {
-    /// Changes up to this number were told.
+    /// Sequence number of the last change sent.
     through: u64,
-    /// When to tell more.
+    /// Time at which the next page is due.
     at_ms: Option<u64>,
     lost: Option<Lost>,
 }
 
-/// What a hub told before it restarted, which it is told again.
+/// The leases that a hub reported before it restarted, which are being sent back to it.
 #[derive(Debug)]
 struct Lost {
     sites: Arc<BTreeMap<Scope, Lease>>,
-    /// The last site that it was told.
+    /// The last site sent so far.
     told: Option<Scope>,
 }
 
 impl Presence {
-    /// Gives what this node knows of a site: a session here, else one elsewhere, else the hub that heard it last.
-    /// `None` if no hub has heard it.
+    /// Returns a site's best lease: a live session here, else one at another hub, else the most recently seen. Returns
+    /// `None` if no hub has seen the site.
     pub fn site(&self, site: &Scope) -> Option<Heard<'_>> {
         let here = self.own.get(site).map(|own| Heard { lease: own.lease(), hub: None });
         let elsewhere = self.hubs.values().filter_map(|hub| {
@@ -145,7 +144,7 @@ impl Presence {
         })
     }
 
-    /// The other hubs that there was a session with.
+    /// Lists the other hubs that this node has or had a session with.
     pub fn hubs(&self) -> impl Iterator<Item = (&PeerId, &HubPresence)> {
         self.hubs.iter()
     }
@@ -165,35 +164,35 @@ impl Own {
 }
 
 impl Telling {
-    /// Tells when the hub hears more.
+    /// Returns when the next presence page is due.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         self.at_ms
     }
 
-    /// Has the hub hear what changed, at this time unless it hears something before.
+    /// Schedules a presence update for `at_ms`, unless one is already scheduled.
     pub(crate) fn note_change(&mut self, at_ms: u64) {
         self.at_ms.get_or_insert(at_ms);
     }
 }
 
-/// Sessions begin and end.
+/// Session lifecycle.
 impl Teller {
     pub(crate) fn known(&self) -> &Presence {
         &self.known
     }
 
-    /// Gives the run of a hub whose leases this node knows.
+    /// Returns the writer epoch of the hub whose leases this node has recorded.
     pub(crate) fn boot_of(&self, hub: PeerId) -> Option<Boot> {
         self.known.hubs.get(&hub).map(|hub| hub.boot)
     }
 
-    /// Tells whether a site has or had a lease at this node.
+    /// Returns whether any site has or had a lease at this node.
     pub(crate) fn has_sites(&self) -> bool {
         !self.known.own.is_empty()
     }
 
-    /// Notes that a session is live, so that its peer is present. Another hub has to hear who else is. Returns whether
-    /// the lease of a site has changed.
+    /// Records that a session became live. If the peer is a hub, schedules sending it this node's presence. Returns
+    /// whether a site's lease changed.
     pub(crate) fn begin(
         &mut self,
         peer: &PeerInfo,
@@ -211,7 +210,7 @@ impl Teller {
         let known = self.known.hubs.get(&hub);
         let mut sites = known.map(|known| known.sites.clone()).unwrap_or_default();
         if known.is_some_and(|known| known.boot != boot) {
-            // Its sessions ended with its last run, and with it what it knew.
+            // The hub has restarted, which ended its sessions and lost its presence table.
             disconnect(&mut sites, signed(node.now_ms));
             telling.lost = Some(Lost { sites: sites.clone(), told: None });
         }
@@ -221,8 +220,8 @@ impl Teller {
         false
     }
 
-    /// Notes that a live session is over. `is_last` says that no other session with the same hub is left. Returns
-    /// whether the lease of a site has changed.
+    /// Records that a live session ended. `is_last` means that no other session with the same hub remains. Returns
+    /// whether a site's lease changed.
     pub(crate) fn end(&mut self, peer: &PeerInfo, heard_ms: i64, is_last: bool, node: &ThisNode) -> bool {
         if let Some(site) = peer.kind.own_scope() {
             return self.change(&site, node, |own| {
@@ -237,7 +236,7 @@ impl Teller {
         false
     }
 
-    /// Changes the lease of a site at this node. Returns whether it is another one then.
+    /// Updates a site's lease at this node with `with`. Returns whether the lease changed.
     fn change(&mut self, site: &Scope, node: &ThisNode, with: impl FnOnce(&mut Own)) -> bool {
         let own = Arc::make_mut(&mut self.known.own);
         let entry = own.entry(site.clone()).or_insert(Own { sessions: 0, heard_ms: i64::MIN, change: 0 });
@@ -275,9 +274,9 @@ impl Teller {
     }
 }
 
-/// Telling and hearing.
+/// Exchange with other hubs.
 impl Teller {
-    /// Gives the next page that is due for a hub, if any. A node that is no hub tells nothing.
+    /// Returns the next page of reports due for a hub. It is empty if none is due or this node is not a hub.
     pub(crate) fn due(&self, telling: &mut Telling, node: &ThisNode) -> Vec<Told> {
         if telling.at_ms.is_none_or(|at_ms| at_ms > node.now_ms) {
             return vec![];
@@ -292,7 +291,7 @@ impl Teller {
         page
     }
 
-    /// Takes what a hub tells of its sites.
+    /// Records a hub's presence reports about its sites.
     pub(crate) fn take(
         &mut self,
         (peer, boot): (&PeerInfo, Option<Boot>),
@@ -302,7 +301,7 @@ impl Teller {
         if !peer.kind.is_hub() || !node.is_hub() {
             return Err(Violation::Turn("presence"));
         }
-        // Two runs of one hub have other sites. The run that greeted last counts.
+        // Two writer epochs of one hub have different sites. Only the one with the latest handshake counts.
         let hub = self.known.hubs.get_mut(&PeerId(peer.key)).filter(|hub| Some(hub.boot) == boot);
         let Some(hub) = hub else { return Ok(()) };
         let sites = Arc::make_mut(&mut hub.sites);
@@ -327,7 +326,7 @@ impl Teller {
         Ok(())
     }
 
-    /// Fills a page with what a hub does not know yet.
+    /// Builds the next page of reports that a hub has not received, and advances its cursor.
     fn page(&self, telling: &mut Telling, now_ms: u64) -> Vec<Told> {
         let silent = |lease: Lease| match lease {
             Lease::Connected => None,
@@ -357,8 +356,8 @@ impl Teller {
     }
 }
 
-/// A quarter of these sites, at least one: those that were heard longest ago. Dropping so many at a time
-/// keeps the cost of a limit small.
+/// Returns the least recently seen quarter of these sites, at least one. Evicting in batches amortises the cost of
+/// sorting.
 fn longest_gone<'a>(heard: impl Iterator<Item = (&'a Scope, i64)>) -> Vec<Scope> {
     let mut heard: Vec<(i64, &Scope)> = heard.map(|(site, heard_ms)| (heard_ms, site)).collect();
     heard.sort_unstable();
@@ -366,7 +365,7 @@ fn longest_gone<'a>(heard: impl Iterator<Item = (&'a Scope, i64)>) -> Vec<Scope>
     heard.into_iter().map(|(_, site)| site.clone()).collect()
 }
 
-/// Ends all leases of a table.
+/// Marks every connected site in `sites` as last seen at `heard_ms`.
 fn disconnect(sites: &mut Arc<BTreeMap<Scope, Lease>>, heard_ms: i64) {
     if sites.values().any(Lease::is_connected) {
         let connected = Arc::make_mut(sites).values_mut().filter(|lease| lease.is_connected());

@@ -1,4 +1,4 @@
-//! Why a session ended.
+//! Reasons why a session ends, including protocol violations.
 
 use driftless_core::capability::Capability;
 use driftless_core::event::codec::DecodeError;
@@ -6,47 +6,47 @@ use driftless_core::ids::Author;
 use driftless_core::name::Scope;
 use driftless_core::store::StoreError;
 
-/// The peer did what the protocol forbids. Its session ends; what it sent before stands.
+/// A protocol violation by the peer. It ends the session, but the events already received stay valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum Violation {
-    /// The bytes are no frame.
+    /// The bytes do not decode as a frame.
     #[error("malformed frame: {0}")]
     Malformed(#[from] DecodeError),
-    /// A frame was lost, repeated or moved.
+    /// A frame was lost, repeated or reordered.
     #[error("frame {found} where {expected} was due")]
     Order { expected: u64, found: u64 },
-    /// The peer spoke out of turn.
+    /// The peer sent a frame that is not allowed in the session's current state or for its role.
     #[error("{0} out of turn")]
     Turn(&'static str),
-    /// The peer sent or asked for what this session does not share.
+    /// The peer sent or requested a scope that this session does not share.
     #[error("{0} is outside this session")]
     Scope(Scope),
-    /// An acknowledgement of what was never sent.
+    /// The peer acknowledged a frame that was never sent.
     #[error("acknowledged frame {0}, which was not sent")]
     Ack(u64),
-    /// Events whose predecessors the sender cannot show.
+    /// The peer sent events without their predecessors, and did not supply those on request.
     #[error("the events of {0} lack what comes before them, and asking did not help")]
     Unanswered(Scope),
-    /// A digest list that does not fit the interest.
+    /// The number of digests in the handshake does not match the interest.
     #[error("{found} digests for {expected} scopes")]
     Digests { expected: usize, found: usize },
-    /// The peer demands more than a session may.
+    /// The peer exceeded a per-session limit.
     #[error("more than {max} {what}")]
     Limit { what: &'static str, max: usize },
-    /// The signature of events is not that of the author whom they name.
+    /// The signature of a group of events does not match their claimed author.
     #[error("the signature of {author:?} does not match")]
     Signature { author: Author, scope: Option<Scope> },
-    /// The replica can make nothing of what was sent.
+    /// The replica rejected the received events as invalid.
     #[error("{0}")]
     Events(String),
 }
 
-/// Why handling an input stopped.
+/// Error from handling an engine input.
 pub(crate) enum Fault {
-    /// The session ends.
+    /// The session must end for this reason.
     End(Reason),
-    /// The own disk fails.
+    /// The local store failed.
     Store(StoreError),
 }
 
@@ -81,45 +81,46 @@ pub enum Reason {
     /// The peer broke the protocol.
     #[error("protocol violation: {0}")]
     Violation(#[from] Violation),
-    /// No version in common.
+    /// The two nodes support no common protocol or schema version.
     #[error("no common {what} version: here {}..{}, there {}..{}", .here.0, .here.1, .there.0, .there.1)]
     Versions { what: &'static str, here: (u32, u32), there: (u32, u32) },
     /// The peer belongs to another fleet.
     #[error("the peer belongs to another fleet")]
     Fleet,
-    /// The peer asks for what its certificate does not allow.
+    /// The peer's interest includes a scope that its certificate does not allow.
     #[error("{scope} is not for {peer}")]
     Interest { scope: String, peer: String },
-    /// The peer did not greet in time.
+    /// The peer's handshake timed out.
     #[error("no greeting within {ms} ms")]
     Greeting { ms: u64 },
-    /// The peer owes an answer and gave none.
+    /// An outstanding response from the peer timed out.
     #[error("no answer within {ms} ms")]
     Stalled { ms: u64 },
     /// Another session with the same node took over.
     #[error("replaced by another session of the same node")]
     Replaced,
-    /// The site's uplink is another session now.
+    /// The site now uses another session as its uplink.
     #[error("the uplink has moved")]
     Moved,
     /// The peer's key was revoked.
     #[error("the node's key was revoked: a node joins anew with a token and an empty data directory")]
     Revoked,
-    /// The hub that enrolled the peer, or signed its certificate, was revoked. Nothing else says who the peer is.
+    /// The hub that enrolled the peer or signed its certificate was revoked, and nothing else establishes the peer's
+    /// identity.
     #[error(
         "whoever enrolled the node was revoked, and that does not stand: it joins anew with a token and an empty data \
          directory"
     )]
     Unvouched,
-    /// The node of a site left more behind than it may at a time.
+    /// A site's node exceeded its write quota.
     #[error("more than {bytes_max} bytes of events at a time; the rest is taken little by little")]
     Allowance { bytes_max: u64 },
-    /// The peer's site was decommissioned, and its key ended with it.
+    /// The peer's site was decommissioned, which invalidated its key.
     #[error(
         "the site was decommissioned: its nodes take no part any more, and join anew if it is opened again"
     )]
     Decommissioned,
-    /// The peer's release cannot take events that it lacks.
+    /// The peer needs events that its release does not support.
     #[error(
         "{scope} needs the capability \"{capability}\", which the older of the two nodes lacks; upgrade it"
     )]
@@ -127,16 +128,16 @@ pub enum Reason {
     /// An operator cut this link.
     #[error("cut by operator")]
     Cut,
-    /// This node has no room for more sessions.
+    /// This node has reached its session limit.
     #[error("more than {max} sessions")]
     Full { max: usize },
-    /// This node's disk is short of room, so it takes no events.
+    /// This node is low on disk space and accepts no events.
     #[error("the node's disk is full")]
     NoRoom,
-    /// This node stops.
+    /// This node is shutting down.
     #[error("the node stops")]
     Stopping,
-    /// The transport ended, or the peer said farewell.
+    /// The transport closed, or the peer closed the session.
     #[error("{0}")]
     Peer(String),
 }
@@ -148,7 +149,7 @@ const LEGACY_REVOKED: &str =
     "the node's key was revoked: a node joins anew with a token and an empty data directory";
 
 impl Reason {
-    /// Returns the text that travels beside the [code](Self::code).
+    /// Returns the text that is sent with the [code](Self::code).
     ///
     /// Older releases act on two of these texts instead of on the code, so those are fixed whatever `Display` prints.
     pub fn wire_text(&self) -> String {
@@ -166,7 +167,7 @@ impl Reason {
         text.contains(LEGACY_CUT)
     }
 
-    /// The number that travels with the close of the connection.
+    /// Returns the numeric code that is sent when the connection is closed.
     pub fn code(&self) -> u32 {
         match self {
             Self::Stopping => 0,

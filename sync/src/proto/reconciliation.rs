@@ -1,4 +1,4 @@
-//! Finding what two replicas of everything do not share.
+//! Set reconciliation: determines the scopes in which two full replicas differ.
 
 pub mod iblt;
 pub(super) mod summary;

@@ -1,7 +1,7 @@
-//! What this node refused, of whom and why: a record of bounded size, for people.
+//! Bounded in-memory log of the events and sessions that this node refused, for operators.
 //!
-//! Each peer has rows of its own. So a peer that floods pushes out only its own rows. The same refusal again is
-//! counted, not listed again. Nothing here decides anything, and nothing is kept over a restart: a peer that goes on
+//! Rows are kept per peer, so a flooding peer evicts only its own. A repeated refusal increments a counter instead of
+//! adding a row. The log influences no decision and is not persisted: after a restart, a peer that still misbehaves
 //! gets new rows.
 
 use std::cmp::Reverse;
@@ -14,88 +14,88 @@ use driftless_core::replica::{Refusal, RefusalReason};
 use super::interest::PeerInfo;
 use super::reason::{Reason, Violation};
 
-/// Most rows, of all peers.
+/// Maximum number of rows over all peers.
 const ROWS_MAX: usize = 512;
-/// Most rows of one peer.
+/// Maximum number of rows per peer.
 const ROWS_PER_PEER_MAX: usize = 32;
-/// Most bytes of the message of a row; names end earlier.
+/// Maximum length of a row's message, in bytes. Names have lower limits of their own.
 const MESSAGE_BYTES_MAX: usize = 512;
 
-/// Why something was refused, as a word for tables and metrics.
+/// Category of a refusal, used as a label in tables and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum RefusedFor {
-    /// Of one event: see [`RefusalReason`].
+    /// The author may not write the event. This and the next four refer to one event: see [`RefusalReason`].
     NotAllowed,
     Fork,
     Unlinked,
     Lamport,
     Incarnation,
-    /// Of a frame, whose session ended: a signature is not its author's.
+    /// A signature does not match its claimed author. This and the next four refer to a frame, and end its session.
     Signature,
-    /// Bytes that are no frame, or no event.
+    /// The bytes do not decode as a frame or event.
     Malformed,
-    /// A scope that the session does not share.
+    /// The frame refers to a scope that the session does not share.
     Outside,
-    /// Events whose past the peer could not show.
+    /// The peer did not supply the predecessors of its events.
     Unanswered,
-    /// Anything else that the protocol forbids.
+    /// Any other protocol violation.
     Protocol,
-    /// Of a session: no common version.
+    /// The nodes share no version or lack a capability. This and the remaining categories refer to a session.
     Versions,
-    /// Another fleet.
+    /// The peer belongs to another fleet.
     Fleet,
     /// An interest that the peer's certificate does not allow.
     Interest,
-    /// A key that was revoked, or whose enrolment fell with the hub that made it.
+    /// The peer's key or its enrolling hub was revoked, or its site was decommissioned.
     Revoked,
-    /// More than a node of a site may leave behind at a time.
+    /// A site's node exceeded its write quota.
     Allowance,
 }
 
-/// Who is said to have written what was refused.
+/// The claimed author of refused events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claimed {
-    /// The key.
+    /// The author's key.
     pub author: Author,
-    /// Whether the signature proves it; otherwise it is the peer's word.
+    /// Whether a valid signature proves the authorship. Otherwise it is only the peer's claim.
     pub is_proven: bool,
 }
 
-/// One row: something that was refused, once or again and again.
+/// One row of the refusal log, which aggregates identical refusals from one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
-    /// When first and last, by the engine's clock.
+    /// Time of the first occurrence, on the engine's clock.
     pub first_ms: u64,
-    /// See `first_ms`.
+    /// Time of the last occurrence, on the engine's clock.
     pub last_ms: u64,
-    /// How often.
+    /// Number of occurrences.
     pub times: u64,
-    /// Who sent it.
+    /// The peer that was refused or sent the refused data.
     pub peer: PeerInfo,
-    /// Who wrote it, as far as it says.
+    /// Claimed author of the refused events, if any.
     pub author: Option<Claimed>,
-    /// The scope, if it is about one.
+    /// The affected scope, if any.
     pub scope: Option<Scope>,
-    /// The document, if it is about one.
+    /// The affected document, if any.
     pub document: Option<Document>,
-    /// Why, as a word.
+    /// Category of the refusal.
     pub reason: RefusedFor,
-    /// Why, for people, as of the last time.
+    /// Human-readable reason of the last occurrence.
     pub message: String,
 }
 
-/// The newest rows of each peer, and how much was refused in all.
+/// The most recent refusals of each peer, and total counts by category.
 #[derive(Debug, Default)]
 pub struct RefusedLog {
-    /// By the peer's key, the newest last.
+    /// Rows by peer key, newest last.
     rows: BTreeMap<Author, VecDeque<Refused>>,
     count: usize,
     totals: BTreeMap<RefusedFor, u64>,
     unlisted: u64,
 }
 
-/// What is refused, before it is known how often.
+/// The fields that make two refusals from one peer count as the same row.
 struct Subject {
     author: Option<Claimed>,
     scope: Option<Scope>,
@@ -104,24 +104,24 @@ struct Subject {
 }
 
 impl RefusedLog {
-    /// Every row, the newest first.
+    /// Returns all rows, newest first.
     pub fn rows(&self) -> Vec<&Refused> {
         let mut rows: Vec<&Refused> = self.rows.values().flatten().collect();
         rows.sort_by_key(|row| Reverse(row.last_ms));
         rows
     }
 
-    /// How much was refused for each reason since the engine was made.
+    /// Returns the number of refusals in each category since the engine was created.
     pub fn totals(&self) -> impl Iterator<Item = (RefusedFor, u64)> {
         RefusedFor::ALL.into_iter().map(|reason| (reason, self.totals.get(&reason).copied().unwrap_or(0)))
     }
 
-    /// How many refusals are counted in rows that had to go.
+    /// Returns the number of refusals in rows that were evicted.
     pub fn unlisted(&self) -> u64 {
         self.unlisted
     }
 
-    /// Notes an event that the replica refused.
+    /// Records an event that the replica refused.
     pub(super) fn note_event(&mut self, now_ms: u64, peer: &PeerInfo, refusal: &Refusal) {
         let subject = Subject {
             author: Some(Claimed { author: refusal.chain.author, is_proven: true }),
@@ -132,7 +132,7 @@ impl RefusedLog {
         self.note(now_ms, peer, subject, &refusal.reason.to_string());
     }
 
-    /// Notes that a session ended, if that was for something that the peer did or is.
+    /// Records the end of a session, if the peer's behaviour or identity caused it.
     pub(super) fn note_end(&mut self, now_ms: u64, peer: &PeerInfo, reason: &Reason) {
         if let Some(subject) = Subject::of(reason) {
             self.note(now_ms, peer, subject, &reason.to_string());
@@ -164,7 +164,7 @@ impl RefusedLog {
         }
     }
 
-    /// The peer with the most rows; of several, the one whose oldest row is the oldest.
+    /// Returns the peer with the most rows. Ties go to the peer with the oldest row.
     fn fullest(&self) -> Option<Author> {
         let weight = |rows: &VecDeque<Refused>| (rows.len(), Reverse(rows.front().map(|row| row.last_ms)));
         self.rows.iter().max_by_key(|(_, rows)| weight(rows)).map(|(key, _)| *key)
@@ -183,7 +183,7 @@ impl RefusedLog {
 }
 
 impl Subject {
-    /// What the peer did or is that ended its session; nothing if the end says nothing of that.
+    /// Classifies the reason why a session ended. Returns `None` if the peer is not at fault.
     fn of(reason: &Reason) -> Option<Self> {
         let mut author = None;
         let mut about = None;
@@ -253,7 +253,7 @@ impl RefusedFor {
         Self::Allowance,
     ];
 
-    /// The word.
+    /// Returns the category's label for tables and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::NotAllowed => "NotAllowed",

@@ -1,6 +1,6 @@
-//! One session: what is known of a peer, what is on its way to it, and what is owed to it.
+//! State of one session: what the peer is known to store, the frames in flight, and the outstanding responses.
 //!
-//! Owns the state of one peer and nothing else; the engine decides when to send.
+//! This module owns only per-peer state. The engine decides when to send.
 
 pub(super) mod barrier;
 pub(super) mod finding;
@@ -42,74 +42,74 @@ use super::this_node::ThisNode;
 
 pub use super::interest::SessionId;
 
-/// Scopes that a peer may leave at the cost of one search of the log.
+/// Number of scopes that a peer may remove from its interest for one unit of its log scan budget.
 const LEFT_PER_SEARCH: usize = 8;
 
-/// How far a session has come.
+/// Whether a session has completed its handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Waiting for the peer's `Hello` until then.
+    /// Waiting for the peer's `Hello`.
     Greeting {
-        /// When the wait ends.
+        /// Time at which the handshake times out.
         deadline_ms: u64,
-        /// What this node said that it wants, if it has spoken: the answer is in that order.
+        /// The interest in this node's `Hello`, if already sent. The peer's digests come in that order.
         listed: Option<Interest>,
     },
-    /// Both have greeted.
+    /// Both sides have sent their handshake.
     Live {
-        /// What the peer wants.
+        /// The peer's interest.
         interest: Interest,
-        /// The peer's boot.
+        /// The peer's writer epoch.
         boot: Boot,
         capabilities: Capabilities,
     },
 }
 
-/// One peer.
+/// Protocol state of the sync session with one peer.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: SessionId,
     pub(crate) peer: PeerInfo,
     pub(crate) phase: Phase,
     pub(crate) since_ms: u64,
-    /// Number of the next frame to send, and of the next to arrive.
+    /// Number of the next frame to send.
     pub(crate) next_sent: u64,
     pub(crate) next_received: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     pub(crate) last_acked_ms: Option<u64>,
-    /// Since when the peer owes what it owes: an acknowledgement, a vector, a restart.
+    /// Start of the stall timer: since when an acknowledgement, version vector or restart has been outstanding.
     owed_since_ms: u64,
-    /// Scope by scope: what the two sides hold, and who speaks next.
+    /// Per-scope state: what each side is known to store, and which side sends next.
     pub(crate) scopes: Scopes,
-    /// Events for the peer.
+    /// Events queued for the peer or in flight.
     pub(crate) queue: Queue,
     pub(crate) flow: Flow,
-    /// What this node still has to say about the peer's frames.
+    /// Acknowledgements and version vectors that this node has yet to send.
     pub(crate) replies: Replies,
-    /// How far the two replicas of everything have come with finding what differs.
+    /// State of the set reconciliation between two full replicas, while it runs.
     pub(crate) finding: Option<Finding>,
-    /// Whether the replica of everything that the peer greeted with was another one, and nothing was found
+    /// Whether the root digest in the peer's handshake differed, and set reconciliation has not identified the scopes
     /// yet.
     pub(crate) root_differs: bool,
     pub(crate) barrier: Barrier,
-    /// Searches of the log that the peer may still cause; grows with time.
+    /// Remaining number of log scans that the peer may trigger. It is reset every minute.
     searches_left: u32,
-    /// Hub to hub: announcements.
+    /// Between hubs: scheduled announcements and fetches.
     pub(crate) gossip: Gossip,
-    /// Hub to hub: how much of the own presence was told.
+    /// Between hubs: progress of sending this node's presence table.
     pub(crate) telling: Telling,
-    /// Hub to hub: which sites are behind.
+    /// Between hubs: reports of lagging sites.
     pub(crate) reports: Reports,
-    /// Hub to hub: questions about other peers.
+    /// Between hubs: outstanding propagation queries and their rate limit.
     inquiries: Inquiries,
-    /// Between nodes of a site: whether the peer says that it has a session with a hub.
+    /// Between nodes of a site: whether the peer advertises a session with a hub.
     pub(crate) has_uplink: bool,
     /// Whether the peer closed the session because an operator cut the link there.
     pub(crate) is_cut_by_peer: bool,
 }
 
-/// Who the peer is, and what it wants.
+/// The peer's identity and interest.
 impl Session {
     pub(crate) fn new(id: SessionId, peer: PeerInfo, now_ms: u64, limits: &Limits) -> Self {
         let deadline_ms = now_ms + limits.greeting_ms;
@@ -149,7 +149,7 @@ impl Session {
         self.peer.kind.is_hub()
     }
 
-    /// The peer's boot, once it has greeted.
+    /// Returns the peer's writer epoch, or `None` before its handshake.
     pub(crate) fn boot(&self) -> Option<Boot> {
         match &self.phase {
             Phase::Live { boot, .. } => Some(*boot),
@@ -157,7 +157,7 @@ impl Session {
         }
     }
 
-    /// The peer's interest, once it has greeted.
+    /// Returns the peer's interest, or `None` before its handshake.
     pub(crate) fn interest(&self) -> Option<&Interest> {
         match &self.phase {
             Phase::Live { interest, .. } => Some(interest),
@@ -165,14 +165,14 @@ impl Session {
         }
     }
 
-    /// Tells whether the peer wants a scope and may hold it.
+    /// Returns whether `scope` is in the peer's interest, allowed for its role and supported by its release.
     pub(crate) fn takes(&self, scope: &Scope) -> bool {
         self.interest().is_some_and(|interest| interest.contains(scope))
             && self.peer.kind.may_hold(scope)
             && self.knows(scope)
     }
 
-    /// Tells whether the peer's release knows scopes of this type. The peer hears nothing of others.
+    /// Returns whether the peer's release supports this kind of scope. Unsupported scopes are never mentioned to it.
     pub(crate) fn knows(&self, scope: &Scope) -> bool {
         match scope.kind() {
             ScopeKind::Entries { .. } => self.supports(Capability::Entries),
@@ -186,12 +186,13 @@ impl Session {
         matches!(self.phase, Phase::Live { capabilities, .. } if capabilities.contains(capability))
     }
 
-    /// Tells whether both nodes want a scope and the peer may hold it.
+    /// Returns whether both nodes are interested in `scope` and the peer may store it.
     pub(crate) fn shares(&self, scope: &Scope, node: &ThisNode) -> bool {
         node.wants(scope) && self.takes(scope)
     }
 
-    /// Takes the peer's greeting. Returns what this node listed before, if it has greeted.
+    /// Validates the peer's handshake and makes the session live. Returns the interest in this node's own handshake, if
+    /// that was already sent.
     pub(crate) fn greeted(&mut self, hello: &Hello) -> Result<Option<Interest>, Fault> {
         let kind = &self.peer.kind;
         let refused = match &hello.interest {
@@ -211,7 +212,7 @@ impl Session {
         }
     }
 
-    /// Takes a change of the peer's interest. Returns those of the added scopes that are new.
+    /// Applies a change of the peer's interest. Returns those of the added scopes that are new.
     pub(crate) fn change_interest(
         &mut self,
         mut added: Vec<(Scope, Held)>,
@@ -232,14 +233,14 @@ impl Session {
         if scopes.len() > INTEREST_SCOPES_MAX {
             return Err(Violation::Limit { what: "scopes of interest", max: INTEREST_SCOPES_MAX }.into());
         }
-        // A greeting may list as many scopes at once. A peer can leave scopes and take them up again, each time at the
-        // same cost.
+        // Additions are free, because a handshake may list as many scopes. Removals are charged, because a peer could
+        // remove and re-add scopes repeatedly, causing a log scan each time.
         for _ in 0..=removed.len() / LEFT_PER_SEARCH {
             self.spend_search(node)?;
         }
         for scope in removed {
-            // The peer has stopped sending the scope, so nothing of it is on its way.
-            // What this node left, the peer may take up again.
+            // The peer has stopped sending the scope, so none of its events are in flight. If this node also left the
+            // scope, remember that, because the peer may add it again.
             match self.scopes.stage(scope) {
                 Stage::Left => self.leave(scope),
                 _ => self.forget(scope),
@@ -248,7 +249,7 @@ impl Session {
         Ok(added)
     }
 
-    /// Drops everything about a scope that one side no longer wants.
+    /// Drops all state of a scope that one side no longer wants.
     fn forget(&mut self, scope: &Scope) {
         self.scopes.forget(scope);
         self.queue.forget(scope);
@@ -256,23 +257,23 @@ impl Session {
         self.gossip.forget(scope);
     }
 
-    /// Drops everything about a scope that this node no longer wants. The peer may have sent more of it by
-    /// now.
+    /// Drops all state of a scope that this node no longer wants, and marks it as left, because the peer may still have
+    /// frames for it in flight.
     pub(crate) fn leave(&mut self, scope: &Scope) {
         self.forget(scope);
         self.scopes.turn_to(scope, Stage::Left);
     }
 
-    /// Follows the end of a site: what the peer held of its scope before counts no more.
+    /// Handles a site's decommissioning by discarding what the peer was known to store of the scope's past era.
     ///
-    /// A planned fetch stays, since the peer may have announced events of the next era.
+    /// A scheduled fetch stays, because the peer may have announced events of the next era.
     pub(crate) fn forget_past(&mut self, scope: &Scope, replica: &Replica) {
         self.scopes.forget_past(scope, replica);
         self.queue.forget_past(scope);
     }
 
-    /// Says what to do with a frame about a scope that the two do not share. This node ignores it if it has left the
-    /// scope.
+    /// Handles a frame for a scope that the session does not share. It is ignored if this node has left the scope, and
+    /// is a violation otherwise.
     pub(crate) fn outside(&self, scope: &Scope) -> Result<(), Fault> {
         match self.scopes.stage(scope) {
             Stage::Left => Ok(()),
@@ -283,13 +284,13 @@ impl Session {
 
 /// Frames.
 impl Session {
-    /// Sends one frame that is not events.
+    /// Sends one frame other than `Frame::Events`.
     pub(crate) fn send(&mut self, frame: &Frame, class: Class, out: &mut Vec<Output>) {
         self.reports.is_owed |= frame.outdates_behind();
         self.send_bytes(frame::encode(self.next_sent, frame), class, out);
     }
 
-    /// Sends the next frame, encoded with its number.
+    /// Sends a frame that is already encoded with the next frame number.
     pub(crate) fn send_bytes(&mut self, bytes: Vec<u8>, class: Class, out: &mut Vec<Output>) {
         self.next_sent += 1;
         self.bytes_sent += bytes.len() as u64;
@@ -297,7 +298,8 @@ impl Session {
         out.push(Output::Send { session: self.id, bytes, class });
     }
 
-    /// Sends a frame of events. `heads` are the last places of its records.
+    /// Sends a frame of events and tracks it as in flight. `heads` has the chain and last sequence number of each
+    /// record.
     pub(crate) fn send_events(
         &mut self,
         bytes: Vec<u8>,
@@ -313,7 +315,7 @@ impl Session {
         self.send_bytes(bytes, class, out);
     }
 
-    /// Reads the next frame. Returns its number, too.
+    /// Decodes the next frame and checks its order. Returns its number and the frame.
     pub(crate) fn receive(&mut self, bytes: &[u8], now_ms: u64) -> Result<(u64, Frame), Violation> {
         self.bytes_received += bytes.len() as u64;
         let (number, frame) = frame::decode(bytes)?;
@@ -333,7 +335,8 @@ impl Session {
         Ok((number, frame))
     }
 
-    /// Takes an acknowledgement. `own` gives the vector to share where the peer holds as much.
+    /// Handles an acknowledgement. `own` has this node's version vectors, whose allocation is shared where the peer's
+    /// is equal.
     pub(crate) fn acknowledged(
         &mut self,
         through: u64,
@@ -354,7 +357,8 @@ impl Session {
                     self.scopes.note_acked(scope, heads, own.get(scope));
                 }
             } else if self.is_hub() {
-                // The peer notes nothing of such a frame, not even that what it carried is held here.
+                // The peer records nothing about an incomplete frame, not even that this node stores its events, so
+                // announce them.
                 let scopes = frame.heads.into_iter().map(|(scope, _)| scope);
                 scopes.for_each(|scope| self.announce_beyond(scope, Arc::default(), node));
             }
@@ -368,7 +372,7 @@ impl Session {
         Ok(())
     }
 
-    /// Acknowledges what is durable now.
+    /// Acknowledges the received frames, which must be durable by now.
     pub(crate) fn acknowledge(&mut self, out: &mut Vec<Output>) {
         if let Some((through, incomplete)) = self.replies.acknowledge() {
             self.send(&Frame::Ack { through, incomplete }, Class::Control, out);
@@ -376,9 +380,10 @@ impl Session {
     }
 }
 
-/// Comparing.
+/// Comparison of scopes.
 impl Session {
-    /// Tells whether the peer said what it holds of a scope, or was found to hold what this node does.
+    /// Returns whether the peer's state of `scope` is known, from its own report or because it was found equal to this
+    /// node's.
     pub(crate) fn is_compared(&self, scope: &Scope) -> bool {
         self.is_live() && !self.scopes.stage(scope).is_comparing() && self.finding.is_none()
     }
@@ -390,33 +395,33 @@ impl Session {
             && self.scopes.said(scope).is_none()
     }
 
-    /// Tells whether the two sides still compare some scope.
+    /// Returns whether any scope is still being compared.
     pub(crate) fn is_comparing(&self) -> bool {
         !self.scopes.differing().is_empty() || self.finding.is_some()
     }
 
-    /// Tells whether this node still has to learn which scopes differ. An acceptor hears that from the
-    /// dialler. The dialler does not say so if the difference has gone meanwhile.
+    /// Returns whether this node has yet to learn which scopes differ. An acceptor learns it from the dialler, which
+    /// sends nothing if the difference has disappeared, so the wait times out.
     pub(crate) fn is_unknown(&self, now_ms: u64) -> bool {
         self.finding.is_some() || (self.root_differs && now_ms < self.since_ms.saturating_add(CAUGHT_UP_MS))
     }
 
-    /// Takes the peer's word of what it durably holds of a scope. More may be on its way. `own` is what this node
-    /// holds.
+    /// Records the peer's report of its durable version vector for `scope`. More events may be in flight. `own` is this
+    /// node's vector.
     pub(crate) fn settle(&mut self, scope: &Scope, vector: Arc<Vector>, own: &Arc<Vector>) {
         self.scopes.settle(scope, vector, own);
         self.gossip.settle(scope);
     }
 
-    /// Has this hub announce to another one what it holds of a scope beyond `shown`, unless it sends that
-    /// before.
+    /// Schedules an announcement to the peer hub of this node's events in `scope` beyond the vector `shown`, unless
+    /// they are sent first.
     pub(crate) fn announce_beyond(&mut self, scope: Scope, shown: Arc<Vector>, node: &ThisNode) {
         self.scopes.show(&scope, shown);
         self.gossip.announce(scope, node.now_ms + node.limits().announce_ms);
     }
 
-    /// Notes that the peer will know that this node holds all that the peer holds of a scope. Another hub also has to
-    /// hear what else this one holds, unless this one sends it. The other hub may get that from a third one first.
+    /// Records that the peer will learn that this node stores all of the peer's events in `scope`. Between hubs, it
+    /// also schedules an announcement of this node's further events, which the peer may get from a third hub first.
     pub(crate) fn note_covered(&mut self, scope: &Scope, node: &ThisNode) {
         let held = self.scopes.known_of(scope).map(|known| known.held.clone());
         if let Some(held) = held.filter(|_| node.is_hub() && self.is_hub()) {
@@ -424,13 +429,13 @@ impl Session {
         }
     }
 
-    /// Does the same, and has the peer told so with the answer to its frame.
+    /// Calls `record_covered`, and adds `scope` to the next `Covers` frame.
     pub(crate) fn answer_covered(&mut self, scope: &Scope, node: &ThisNode) {
         self.note_covered(scope, node);
         self.replies.cover(scope.clone());
     }
 
-    /// Tells the peer which scopes are covered, all at once.
+    /// Sends one `Covers` frame for all queued scopes in which this node stores everything that the peer does.
     pub(crate) fn say_covered(&mut self, out: &mut Vec<Output>) {
         let scopes = self.replies.take_covered();
         if !scopes.is_empty() {
@@ -438,7 +443,7 @@ impl Session {
         }
     }
 
-    /// Says what this node found in the last page, once it has asked for the vectors.
+    /// Sends the differences found in the peer's last page, once all their version vectors have been requested.
     pub(crate) fn say_what_was_found(&mut self, out: &mut Vec<Output>) {
         if self.scopes.differing_at(Stage::Waiting).next().is_some() {
             return;
@@ -452,9 +457,9 @@ impl Session {
     }
 }
 
-/// What the peer owes, and what it may ask for.
+/// Outstanding responses and rate limits.
 impl Session {
-    /// Tells whether the peer owes an answer.
+    /// Returns whether any response from the peer is outstanding.
     pub(crate) fn is_owed(&self) -> bool {
         !self.queue.in_flight().is_empty()
             || self.finding.is_some()
@@ -462,26 +467,26 @@ impl Session {
             || self.scopes.is_owed()
     }
 
-    /// Notes that the peer owes something from now on, if it owed nothing before.
+    /// Starts the stall timer, unless a response is already outstanding.
     pub(crate) fn note_debt(&mut self, now_ms: u64) {
         if !self.is_owed() {
             self.owed_since_ms = now_ms;
         }
     }
 
-    /// Tells whether the peer has owed an answer for too long.
+    /// Returns whether a response has been outstanding for longer than the stall timeout.
     pub(crate) fn is_stalled(&self, node: &ThisNode) -> bool {
         self.is_owed() && node.now_ms >= self.owed_since_ms + node.limits().stalled_ms
     }
 
-    /// Allows the peer as much as at first. This happens once a minute.
+    /// Resets the peer's budgets of log scans and queries. Called once a minute.
     pub(crate) fn renew(&mut self, node: &ThisNode) {
         self.searches_left = node.limits().restarts_per_minute;
         self.inquiries.renew();
         self.note_debt(node.now_ms);
     }
 
-    /// Uses up one of the searches of the log that the peer may cause in a minute.
+    /// Charges one log scan to the peer's per-minute budget. Exceeding the budget is a violation.
     pub(crate) fn spend_search(&mut self, node: &ThisNode) -> Result<(), Violation> {
         let max = node.limits().restarts_per_minute as usize;
         let limit = Violation::Limit { what: "searches of the log a minute", max };
@@ -489,7 +494,8 @@ impl Session {
         Ok(())
     }
 
-    /// Asks the peer, a hub, a question. Returns its number, or `None` if the peer cannot be asked now.
+    /// Sends a propagation query and returns its number. Returns `None` if the peer is not a live hub or has too many
+    /// queries outstanding.
     pub(crate) fn inquire(&mut self, question: Question, now_ms: u64, out: &mut Vec<Output>) -> Option<u64> {
         if !self.is_hub() || !self.is_live() {
             return None;
@@ -500,7 +506,7 @@ impl Session {
         Some(number)
     }
 
-    /// Takes a question of the peer. Returns whether to look into it.
+    /// Checks a query from the peer. Returns whether it is within the rate limit and should be processed.
     pub(crate) fn take_inquiry(&mut self, node: &ThisNode) -> Result<bool, Violation> {
         if self.is_hub() && node.is_hub() {
             Ok(self.inquiries.take())
@@ -509,7 +515,7 @@ impl Session {
         }
     }
 
-    /// Takes the peer's answer to a question.
+    /// Handles the peer's response to an outstanding query.
     pub(crate) fn take_answer(
         &mut self,
         number: u64,
@@ -523,12 +529,12 @@ impl Session {
         Ok(())
     }
 
-    /// Tells when this node has something to do for another hub that no input announces.
+    /// Returns the deadlines of the announcements, fetches and presence updates scheduled for a peer hub.
     pub(crate) fn timers_ms(&self) -> impl Iterator<Item = u64> + use<> {
         self.gossip.timers_ms().chain(self.telling.due_ms())
     }
 
-    /// Says how the peer stands. `reason` says why the session before this one ended.
+    /// Returns the peer's status. `reason` is why its previous session ended.
     pub(crate) fn status(&self, lag_events: u64, reason: Option<String>) -> PeerStatus {
         let differing = self.scopes.differing().len();
         let is_sending = !self.queue.pending().is_empty() || !self.queue.in_flight().is_empty();

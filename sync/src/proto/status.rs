@@ -1,4 +1,4 @@
-//! What an engine can say about its peers: how far behind, since when, and why.
+//! Status that the engine reports: the state and lag of peers, conditions and counters.
 
 use driftless_core::ids::{Author, Boot};
 use driftless_core::name::Scope;
@@ -6,76 +6,76 @@ use driftless_core::name::Scope;
 use super::interest::{PeerInfo, SessionId};
 use super::presence::Lease;
 
-/// Most conditions that are kept.
+/// Maximum number of conditions that an engine keeps.
 pub(super) const CONDITIONS_MAX: usize = 64;
 
-/// Something that an operator should know.
+/// An abnormal situation that the sync engine has detected and reports to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// A peer held more of this node's own history than the own disk: it was rolled back, and the
-    /// history is being fetched.
+    /// A peer stores more of this node's own events than the local disk does. The disk was rolled back, and the events
+    /// are being fetched.
     OwnHistoryRecovered {
         /// This node's key.
         author: Author,
-        /// The run whose events were lost.
+        /// The writer epoch whose events were lost.
         boot: Boot,
         /// The scope.
         scope: Scope,
-        /// How many events.
+        /// Number of lost events.
         events: u64,
     },
-    /// Two runs of one key are connected, for longer than the connection of a dead run lasts: a person copied a data
-    /// directory. Ends when one of them goes.
+    /// Two writer epochs of one key stay connected for longer than a dead connection can, which means that a data
+    /// directory was copied. Clears when one of them disconnects.
     SameKeyTwice {
         /// The key.
         key: Author,
     },
 }
 
-/// Whom an operator's cut concerns.
+/// The peers whose links an operator cuts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CutTarget {
     /// Every peer.
     All,
-    /// The peers that answer to a name, see `PeerKind::answers_to`.
+    /// The peers that match this name: see `PeerKind::answers_to`.
     Named(String),
 }
 
-/// How a peer stands.
+/// Synchronisation state of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerState {
-    /// Connected, has not greeted yet.
+    /// Connected, and waiting for the peer's handshake.
     Greeting,
-    /// Greeted; so many scopes are still being compared.
+    /// The handshake is complete, and scopes are still being compared.
     Comparing {
-        /// Scopes whose vector has not come.
+        /// Number of scopes whose version vector is outstanding.
         scopes: usize,
     },
-    /// Events are on their way, or wait for room.
+    /// Events are in flight to the peer, or queued behind its send window.
     Sending,
-    /// Holds everything that it wants and this node has.
+    /// The peer stores all of this node's events in its interest.
     InSync,
     /// Not connected.
     Gone {
-        /// Since when.
+        /// Time of the disconnection, on the engine's clock.
         since_ms: u64,
     },
 }
 
-/// One peer, connected or remembered.
+/// Status of a connected or recently disconnected peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Who.
+    /// The peer's identity.
     pub peer: PeerInfo,
     /// The session, if connected.
     pub session: Option<SessionId>,
-    /// How it stands.
+    /// The peer's synchronisation state.
     pub state: PeerState,
     /// When the session began or ended.
     pub since_ms: u64,
-    /// Whether it is heard, or when it was.
+    /// Whether the peer is connected, or when it was last seen.
     pub lease: Lease,
-    /// Events that this node holds and the peer wants and has not acknowledged.
+    /// Number of this node's events in the peer's interest that the peer has not acknowledged.
     pub lag_events: u64,
     /// Bytes of frames that are sent and not acknowledged.
     pub in_flight_bytes: usize,
@@ -89,25 +89,25 @@ pub struct PeerStatus {
     pub reason: Option<String>,
 }
 
-/// Counts since the engine was made.
+/// Cumulative counters since the engine was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Sessions ended for a violation.
+    /// Sessions ended for a protocol violation.
     pub violations: u64,
-    /// Events taken from peers.
+    /// New events accepted from peers.
     pub events_accepted: u64,
-    /// Events received that were held already.
+    /// Received events that were already stored.
     pub events_duplicate: u64,
-    /// Events that the replica refused one by one.
+    /// Events that the replica refused individually.
     pub events_refused: u64,
     /// Frames of events sent.
     pub frames_sent: u64,
-    /// Times that a scope was asked for again.
+    /// Requests to retransmit a scope.
     pub restarts: u64,
     /// Bytes of log read for sending.
     pub log_bytes_read: u64,
-    /// Times that the log of a scope was searched for where to begin sending.
+    /// Log scans to find the position from which to send a scope.
     pub log_searches: u64,
-    /// Times that a peer was asked for what the own store lost of a scope.
+    /// Requests to a peer for events that the local store lost.
     pub repairs: u64,
 }

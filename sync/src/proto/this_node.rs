@@ -1,4 +1,4 @@
-//! The node of an engine: its role, its interest, its limits and its time.
+//! The engine's view of the local node: its role, interest, limits and clock.
 
 use driftless_core::event::SCHEMA_VERSION;
 use driftless_core::name::Scope;
@@ -6,38 +6,38 @@ use driftless_core::name::Scope;
 use super::interest::{Interest, PeerInfo};
 use super::limits::Limits;
 
-/// The protocol versions that this software speaks, lowest and highest.
+/// Lowest and highest protocol version that this release supports.
 pub const PROTOCOL_VERSIONS: (u32, u32) = (1, 1);
-/// The schema versions that this software executes, lowest and highest.
+/// Lowest and highest schema version whose events this release can apply.
 pub const SCHEMA_VERSIONS: (u32, u32) = (1, SCHEMA_VERSION);
 
-/// What an engine is and how much it may use.
+/// Configuration of a sync engine: identity, interest, limits and protocol versions.
 #[derive(Debug, Clone)]
 pub struct EngineConfig {
-    /// This node, as its peers know it.
+    /// This node's identity, as its peers see it.
     pub local: PeerInfo,
-    /// What it wants to hold.
+    /// The scopes that this node replicates.
     pub interest: Interest,
-    /// Its limits.
+    /// Resource limits and timeouts.
     pub limits: Limits,
-    /// The protocol versions that it speaks.
+    /// Lowest and highest protocol version that this node offers.
     pub protocol: (u32, u32),
 }
 
 impl EngineConfig {
-    /// A node with this software's versions and limits.
+    /// Creates a configuration with this release's protocol versions and the default limits.
     pub fn new(local: PeerInfo, interest: Interest) -> Self {
         Self { local, interest, limits: Limits::default(), protocol: PROTOCOL_VERSIONS }
     }
 }
 
-/// The node of an engine. The engine changes it. Its parts only read it.
+/// Configuration and clock of the local node. Only the engine changes it; its components read it.
 #[derive(Debug)]
 pub(crate) struct ThisNode {
     pub(crate) config: EngineConfig,
-    /// The time of the last input, by the clock of the shell.
+    /// Time of the last input, on the clock of the engine's caller.
     pub(crate) now_ms: u64,
-    /// Whether the shell serves blobs.
+    /// Whether this node serves blobs to peers.
     pub(crate) offers_blobs: bool,
 }
 
@@ -54,7 +54,7 @@ impl ThisNode {
         self.config.interest.contains(scope)
     }
 
-    /// Takes the time of an input. Time never runs back.
+    /// Advances the clock to the time of an input. The clock never goes backwards.
     pub(crate) fn advance(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
     }

@@ -1,4 +1,4 @@
-//! The pulse of a session: when its peer was last heard, and when the session must end.
+//! Liveness detection for a session: when its peer was last seen, and when the session times out.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -6,25 +6,25 @@ use std::time::{Duration, Instant};
 use quinn::Connection;
 use tokio::time::sleep;
 
-/// Interval between two checks for signs of a peer.
+/// Interval between liveness checks.
 const LOOK: Duration = Duration::from_secs(2);
-/// Shortest silence after which a session ends, however often the node pings.
+/// Minimum idle timeout of a session, however often the node pings.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 
-/// The time at which a session's peer was last heard, accurate to two seconds.
+/// Tracks when a session's peer was last seen, accurate to two seconds.
 ///
-/// The session ends after ten seconds of silence, or after two ping intervals if these are longer. The
-/// transport repeats a lost ping within about a second.
+/// The session ends after ten seconds of silence, or after two ping intervals if these are longer. The transport
+/// retransmits a lost ping within about a second.
 #[derive(Debug)]
 pub struct Pulse {
     began: Instant,
-    /// Time of the last sign of the peer since `began`, in milliseconds.
+    /// Time at which the peer was last seen, in milliseconds since `began`.
     heard_ms: AtomicU64,
     looks_max: u32,
 }
 
 impl Pulse {
-    /// Creates the pulse of a session that starts now. `ping_every` is the idle time after which a side
+    /// Creates the liveness tracker of a session that starts now. `ping_every` is the idle time after which a side
     /// pings.
     #[expect(clippy::disallowed_methods, reason = "shell: says when a peer was heard")]
     pub fn new(ping_every: Duration) -> Self {
@@ -43,7 +43,7 @@ impl Pulse {
         self.began.elapsed().saturating_sub(Duration::from_millis(self.heard_ms.load(Ordering::Relaxed)))
     }
 
-    /// Records that the peer was heard.
+    /// Records that the peer was seen just now.
     fn beat(&self) {
         let heard_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.heard_ms.store(heard_ms, Ordering::Relaxed);
@@ -51,8 +51,8 @@ impl Pulse {
 
     /// Watches a connection and returns once its peer has been silent for too long.
     ///
-    /// It counts checks instead of measuring time. A process that was suspended has heard no peer, although
-    /// none is gone.
+    /// It counts checks instead of measuring elapsed time, so that a suspended process does not time out its live peers
+    /// when it resumes.
     pub(super) async fn end(&self, connection: &Connection) {
         let mut known = 0;
         let mut looks = 0;
@@ -69,8 +69,8 @@ impl Pulse {
     }
 }
 
-/// Returns the number of received frames that only the peer can send. Others can forge only datagrams in its
-/// name.
+/// Returns the number of received QUIC frames that show liveness. It counts authenticated frames, because anyone can
+/// forge datagrams.
 fn frames_heard(connection: &Connection) -> u64 {
     let heard = connection.stats().frame_rx;
     heard.acks + heard.ping + heard.stream

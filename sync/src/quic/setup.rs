@@ -1,13 +1,11 @@
-//! Configuration of connections: limits, pings, and the keys with which a restarted node ends its old
-//! connections.
+//! QUIC configuration: limits, pings, and the keys with which a restarted node resets its old connections.
 //!
-//! A peer does not notice that a node was killed, and continues to send. The node's next run does not know
-//! the connection and answers with a *stateless reset* (RFC 9000, section 10.3). Only the node that issued
-//! the connection id can create one.
+//! A peer does not notice that a node was killed, and continues to send. The restarted process does not know the
+//! connection and responds with a *stateless reset* (RFC 9000, section 10.3), which only the node that issued the
+//! connection id can create.
 //!
-//! The reset keys therefore derive from the node's secret key and outlive a run. Connection ids do not
-//! outlive it. No two runs issue equal ids, because one run could otherwise accept packets that belong to the
-//! other.
+//! The reset keys therefore derive from the node's secret key and survive restarts. Connection ids are unique to each
+//! process, which could otherwise accept packets meant for its predecessor.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,9 +20,9 @@ use quinn::{
 
 use super::Side;
 
-/// Idle time after which a dialler pings by default. Pings also keep address translations open.
+/// Default idle time after which a dialler pings. Pings also keep NAT mappings open.
 pub const PING_EVERY: Duration = Duration::from_secs(5);
-/// Longest silence that the transport allows. Sessions end earlier: see [`super::Pulse`].
+/// QUIC idle timeout. Sessions time out earlier: see [`super::Pulse`].
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
@@ -61,7 +59,7 @@ pub fn transport(side: Side, ping_every: Duration) -> TransportConfig {
         .max_idle_timeout(idle.ok())
         .keep_alive_interval(Some(ping_every))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
-        // A peer that refuses this node uses this stream to send its proof.
+        // A peer that refuses this node sends its evidence on this stream.
         .max_concurrent_uni_streams(VarInt::from_u32(1))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
@@ -70,12 +68,12 @@ pub fn transport(side: Side, ping_every: Duration) -> TransportConfig {
     transport
 }
 
-/// Returns the configuration of an endpoint. `secret` belongs to the node, and `run` must be unique for each
-/// of its runs.
+/// Returns the configuration of an endpoint. `secret` is the node's secret key, and `run` must be unique for each start
+/// of the node.
 ///
-/// The endpoint answers every packet of an earlier run's connection with a reset. A hub of ten thousand sites
-/// gets ten thousand such packets within seconds of its start. A reset is smaller than the packet that it
-/// answers, and costs one hash.
+/// The endpoint responds to every packet of a previous process's connection with a stateless reset. A hub of ten
+/// thousand sites gets ten thousand such packets within seconds of its start. A reset is smaller than the packet that
+/// triggers it, and costs one hash.
 pub fn endpoint_config(secret: &[u8; 32], run: [u8; 16]) -> EndpointConfig {
     let key = |purpose| blake3::derive_key(purpose, secret);
     let mut config = EndpointConfig::new(Arc::new(ResetKey(key("driftless 2026 quic stateless reset"))));
@@ -83,8 +81,8 @@ pub fn endpoint_config(secret: &[u8; 32], run: [u8; 16]) -> EndpointConfig {
     let given = Arc::new(AtomicU64::new(0));
     config
         .cid_generator(move || Box::new(Ids { key: ids, run, given: Arc::clone(&given) }))
-        // Packets that are read together have equal times. Any interval would leave all but one of them
-        // without an answer.
+        // Packets read in one batch have the same timestamp, so any minimum interval would leave all but one without a
+        // reset.
         .min_reset_interval(Duration::ZERO);
     config
 }
@@ -108,7 +106,7 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Issues connection ids. Every run of the node recognises them, and other nodes cannot distinguish them.
+/// Generates connection ids that the node still recognises after a restart, and that look random to others.
 struct Ids {
     key: [u8; 32],
     run: [u8; 16],

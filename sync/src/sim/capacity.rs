@@ -1,13 +1,12 @@
-//! The capacity of recorded links, in milliseconds.
+//! Replays the recorded bandwidth of real links, with millisecond resolution.
 
 /// Bytes of each delivery in a recording that lists deliveries.
 const DELIVERY_BYTES: u64 = 1_500;
 
-/// The number of bytes that a link carries up to a given time. The recording repeats without end.
+/// Cumulative number of bytes that a recorded link can transmit over time. The recording repeats indefinitely.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Capacity {
-    /// Points of a time in milliseconds and the bytes carried until then. Both ascend from zero, with
-    /// straight lines between.
+    /// Piecewise linear curve of (time in milliseconds, cumulative bytes). Both ascend from zero.
     points: Vec<(u64, u64)>,
 }
 
@@ -56,7 +55,7 @@ impl Capacity {
         self.end().0
     }
 
-    /// Returns when the link has carried `bytes` if it starts at `start_ms`.
+    /// Returns the time at which a transmission of `bytes` that starts at `start_ms` completes.
     pub(crate) fn carried_at(&self, start_ms: u64, bytes: u64) -> u64 {
         let (period_ms, total) = self.end();
         let wanted = start_ms / period_ms * total + self.carried_by(start_ms % period_ms) + bytes.max(1);

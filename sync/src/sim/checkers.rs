@@ -1,4 +1,4 @@
-//! Checks of properties, one function for each. They compare nodes with the first node, which is a hub.
+//! Property checkers of the simulation, one function each. They compare nodes with node 0, which is a hub.
 
 pub(super) mod claims;
 
@@ -19,10 +19,10 @@ use super::world::{World, churn};
 use crate::proto::frame::FRAME_BYTES_MAX;
 use crate::proto::{Interest, PeerState};
 
-/// Most bytes of a reconnect without new events, in one direction.
+/// Maximum bytes in one direction for a reconnect without new events.
 pub const GREETING_BYTES_MAX: u64 = 300;
 
-/// Checks that nodes with equal interest hold equal events.
+/// Checks that every node stores the same events as the first hub in the scopes of its interest.
 pub(crate) fn convergence(world: &World) -> Result<(), Broken> {
     let differs = |detail: String| Err(Broken::new(world.elapsed_ms(), "convergence", detail));
     let Some(reference) = world.replica(0) else { return differs("node 0 is down".into()) };
@@ -78,9 +78,9 @@ pub(crate) fn views(world: &World, nodes_max: usize) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Checks that every hub holds all acknowledged writes. Returns the number of writes.
+/// Checks that every hub stores all acknowledged writes. Returns the number of writes.
 pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
-    // A site that closes takes its events along.
+    // The events of a decommissioned site are deleted with it.
     let is_closed = |scope: &Scope| {
         let closed = |site: &str| world.churn.closed.contains(&Scope::site(NAMESPACE, site));
         matches!(scope.kind(), ScopeKind::Site { site, .. } if closed(site))
@@ -103,13 +103,13 @@ pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
     Ok(world.acknowledged.values().map(|writes| writes.writes).sum())
 }
 
-/// Checks that no node holds a scope that it may not hold or does not want.
+/// Checks that no node stores a scope that is forbidden to it or outside its interest.
 pub(crate) fn interest(world: &World) -> Result<(), Broken> {
     for (id, node, running) in world.running() {
         let wanted = node.interest();
         let outside = |scope: &&Scope| match scope.kind() {
             _ if !node.kind.may_hold(scope) => true,
-            // A node keeps the entries that it no longer asks for.
+            // A node keeps entries that are no longer in its interest.
             ScopeKind::Entries { .. } => node.release == Release::First,
             _ => !wanted.contains(scope) && !running.left_over.contains(scope),
         };
@@ -121,7 +121,7 @@ pub(crate) fn interest(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Checks that every node's log holds each event after its dependencies.
+/// Checks that every node's log has each event after its dependencies.
 pub(crate) fn causality(world: &World, nodes_max: usize) -> Result<(), Broken> {
     let step = world.nodes.len().div_ceil(nodes_max).max(1);
     for id in (0..world.nodes.len()).step_by(step) {
@@ -151,12 +151,12 @@ fn log_is_causal(
         for entry in &read.entries {
             let record =
                 Record::decode(world.fleet, &entry.bytes).map_err(|error| broken(error.to_string()))?;
-            // Replicas drop events of retired boots on arrival.
+            // Replicas drop events of fenced writer epochs on arrival.
             if record.chain().is_closing() || vector.is_closed(&record.chain()) {
                 continue;
             }
             let place = places.entry(record.chain()).or_default();
-            // Beyond a fork, a replica keeps only the events that others have built on.
+            // Beyond a fork, a replica keeps only the events that others depend on.
             let fork = vector.head(&record.chain()).and_then(|head| head.fork_place());
             if record.first_seq() > place.saturating_add(1)
                 && fork.is_none_or(|fork| record.first_seq() < fork)
@@ -186,7 +186,7 @@ fn log_is_causal(
     }
 }
 
-/// Checks the stores of some nodes as `driftless fsck` does. It executes each document again from its log.
+/// Checks the stores of some nodes as `driftless fsck` does, by replaying each document from its log.
 pub(crate) fn stores(world: &World, nodes_max: usize) -> Result<(), Broken> {
     let running: Vec<_> = world.running().collect();
     let first = world.totals.writes as usize;

@@ -2,7 +2,8 @@
 
 use super::random::Random;
 
-/// Changes of a fleet over the years, in one run. Intervals are mean times in virtual milliseconds, and 0 means never.
+/// Changes to a simulated fleet's topology, membership and software during one run. Intervals are means in virtual
+/// milliseconds, and 0 means never.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Churn {
@@ -12,16 +13,16 @@ pub struct Churn {
     pub one_way_every_ms: u64,
     /// Whether the hubs form a line and each edge reaches one hub only. The fleet has to converge that way.
     pub is_line: bool,
-    /// Interval between changes of the applications that a site wants. Each of its nodes follows at its own time.
+    /// Interval between changes of the applications that a site wants. Each of its nodes follows after its own delay.
     pub interest_every_ms: u64,
     /// Interval between restores of a node, from an older snapshot or with an empty disk.
     pub restore_every_ms: u64,
-    /// Interval between copies of the disk of a hub or an edge. A copy runs beside its original for a while.
+    /// Interval between clones of a hub's or an edge's disk. A clone runs beside its original for a while.
     pub clone_every_ms: u64,
-    /// Interval between copies of a running edge with its memory. Both then sign for the same places of a chain.
-    /// Sites keep all their history in such a run.
+    /// Interval between clones of a running edge including its memory. Both then sign the same sequence numbers of a
+    /// chain, which is a fork. Sites keep all their history in such a run.
     pub fork_every_ms: u64,
-    /// Interval between changes of members: a node joins, a node is replaced, or a site closes and opens again.
+    /// Interval between membership changes: a node joins or is replaced, or a site is decommissioned and recreated.
     pub members_every_ms: u64,
     /// Whether the last hub joins during the run.
     pub has_late_hub: bool,
@@ -30,9 +31,9 @@ pub struct Churn {
 }
 
 impl Churn {
-    /// Returns about half of all kinds of churn, as a seed chooses them.
+    /// Enables a random subset, about half, of the kinds of churn, determined by `seed`.
     ///
-    /// One kind can hide the effect of another: a restart mends a session that is stuck. So no run should have all
+    /// One kind can hide the effect of another, as when a restart repairs a stuck session. So no run should have all
     /// kinds (Groce et al., "Swarm Testing", 2012).
     pub fn drawn(seed: u64) -> Self {
         let mut random = Random::new(!seed);

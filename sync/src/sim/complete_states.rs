@@ -1,8 +1,9 @@
 //! Checks that a site applies only merges of complete states, and that a hub offers only such merges.
 //!
-//! The checker records every state that a node makes visible, and knows nothing of watermarks. After each commit, the
-//! node's new state must equal its previous one merged with whole states that its peers showed during their present
-//! sessions. By induction no state contains a prefix of a transfer, or what a peer held only provisionally.
+//! The checker records every state that a node makes visible, independently of the watermark protocol. After each
+//! commit, the node's new state must equal its previous one merged with whole states that its peers exposed during
+//! their current sessions. By induction, no state contains a prefix of a transfer, or events that a peer stored only
+//! provisionally.
 
 use std::collections::BTreeMap;
 
@@ -29,17 +30,17 @@ struct History {
     states: Vec<Watermark>,
     /// The merge of the states since the disk was last replaced.
     merged: Watermark,
-    /// The value of [`Node::forgot`] at the last start.
+    /// The value of [`Node::data_losses`] at the last start.
     forgot: Option<u32>,
     /// The connections since the last check.
     sources: BTreeMap<u64, Source>,
 }
 
-/// A peer as it was when a connection opened.
+/// A peer's state and release at the time when a connection to it opened.
 #[derive(Debug)]
 struct Source {
     peer: NodeId,
-    /// The index of its current state.
+    /// Index in the peer's `states` of the state that it had when the connection opened.
     first: usize,
     release: Release,
 }
@@ -57,7 +58,8 @@ impl CompleteStates {
         }
     }
 
-    /// Takes the state of a new or replaced disk as given. `may_rot` says that the disk is the old one with damage.
+    /// Accepts the state of a new or replaced disk without checking it. `may_rot` means that it may be the old disk
+    /// with corrupted records.
     pub(crate) fn started(&mut self, id: NodeId, node: &Node, may_rot: bool) {
         let Some(state) = self.visible(node) else { return };
         let history = self.nodes.entry(id).or_default();
@@ -93,7 +95,8 @@ impl CompleteStates {
         let replica = &node.running.as_ref()?.replica;
         let is_hub = node.kind.is_hub();
         let sources = history.sources.values().filter(|source| !is_hub || nodes[source.peer].kind.is_hub());
-        // A hub of an older release leaves events to a third hub without a sign, so its states cannot be told apart.
+        // A hub of an older release leaves events to a third hub without signalling it, so its complete states cannot
+        // be identified.
         if node.release == Release::First
             || (is_hub && sources.clone().any(|source| source.release == Release::First))
         {
@@ -155,7 +158,8 @@ pub(crate) fn all_confirmed(nodes: &[Node], at_ms: u64) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Returns whether a hub is the last authority on a chain: it is its own, the authority's, or that of a revoked key.
+/// Returns whether a hub confirms a chain itself, because its author is the hub, the fleet's authority or a revoked
+/// key.
 fn is_own(chain: &ChainId, replica: &Replica) -> bool {
     [replica.author().0, replica.fleet().0].contains(&chain.author.0)
         || replica.authority().is_revoked(&chain.author)

@@ -1,4 +1,4 @@
-//! Follows single changes until all concerned nodes hold them durably.
+//! Measures the propagation latency of individual changes, until their whole audience stores them durably.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use driftless_core::store::FaultyStore;
 
 use super::node::{Audience, NodeId};
 
-/// Most changes that are followed at a time. Further ones are ignored.
+/// Maximum number of changes tracked at a time. Further ones are ignored.
 const FOLLOWED_MAX: usize = 1_024;
 
-/// A change that some nodes still lack.
+/// A tracked change that some nodes still lack.
 #[derive(Debug)]
 pub(crate) struct Followed {
     pub(crate) chain: ChainId,
@@ -20,16 +20,16 @@ pub(crate) struct Followed {
     /// Time at which the change was durable on its first node.
     pub(crate) at_ms: u64,
     pub(crate) audience: Audience,
-    /// Nodes that do not hold the change yet.
+    /// Nodes that do not store the change yet.
     pub(crate) lacking: BTreeSet<NodeId>,
 }
 
-/// The followed changes, and the times that they took.
+/// Tracks changes that are still propagating, and records their latencies.
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     under_way: BTreeMap<Scope, Vec<Followed>>,
     followed: usize,
-    /// Time from the first node to each other one for every change, in order of arrival.
+    /// Latency from the origin to each other node for every change, in order of arrival.
     took_ms: BTreeMap<Audience, Vec<u64>>,
 }
 
@@ -70,12 +70,12 @@ impl Follower {
         self.followed = self.under_way.values().map(Vec::len).sum();
     }
 
-    /// Returns the times that changes took to their audience.
+    /// Returns the propagation latencies measured for an audience, in milliseconds.
     pub(crate) fn took_ms(&self, audience: Audience) -> &[u64] {
         self.took_ms.get(&audience).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the number of changes that some concerned nodes still lack.
+    /// Returns the number of tracked changes that have not reached their whole audience.
     pub(crate) fn under_way(&self) -> usize {
         self.followed
     }

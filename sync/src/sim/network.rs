@@ -18,7 +18,7 @@ pub(crate) struct End {
     pub(crate) session: SessionId,
     /// Whether this end still considers the connection open.
     pub(crate) open: bool,
-    /// Time at which this end can send again, and arrival time of its last frame.
+    /// Time at which this end can send again. `arrives_at` is the arrival time of its last frame.
     free_at: u64,
     arrives_at: u64,
 }
@@ -69,7 +69,7 @@ impl Lines {
     }
 }
 
-/// Paths between nodes that carry nothing.
+/// A network partition: a set of blocked paths between nodes.
 #[derive(Debug)]
 pub(crate) enum Partition {
     /// All paths between the nodes of one side and the others.

@@ -1,4 +1,4 @@
-//! Checks that any node's log can serve a replica that holds nothing.
+//! Checks that an empty replica can be bootstrapped from any node's log.
 
 use driftless_core::ids::Boot;
 use driftless_core::name::Scope;
@@ -12,10 +12,10 @@ use super::world::World;
 const NODES_ASKED: usize = 6;
 /// Number of scopes that a new replica requests besides the fleet's. They are evenly spread.
 const SCOPES_ASKED: usize = 3;
-/// Most attempts of a new replica. One is usually enough.
+/// Maximum number of passes over a log by a new replica. One is usually enough.
 ///
-/// A replica may accept a checkpoint that covers part of a gap before the whole gap is proven. The log then
-/// contains that gap after the checkpoint, and another attempt is necessary.
+/// A replica may accept a checkpoint that compacts part of a gap before the whole gap is proven. Its log then has that
+/// gap after the checkpoint, so a reader needs another pass.
 const PASSES_MAX: usize = 3;
 /// Bytes of log that are merged together, as in a pack.
 const READ_BYTES: usize = 64 << 10;
@@ -44,7 +44,7 @@ pub(crate) fn are_served(world: &World) -> Result<(), Broken> {
             }
             if lacks > 0 {
                 return Err(broken(format!(
-                    "{lacks} events of {scope} cannot be taken by who holds nothing"
+                    "an empty replica does not accept {lacks} events of {scope}"
                 )));
             }
         }

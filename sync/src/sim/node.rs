@@ -33,26 +33,25 @@ pub(crate) struct Node {
     pub(crate) image: Option<(Held, FaultyStore)>,
     /// The version vectors of the disk while the node is stopped.
     pub(crate) at_rest: Held,
-    /// How often the node has forgotten its own writes, for example because its disk was rolled back.
+    /// Number of times that the node has lost durable data, for example because its disk was rolled back.
     pub(crate) forgot: u32,
     pub(crate) skew_ms: i64,
     pub(crate) release: Release,
     /// The machine is switched off, and no supervisor starts it.
     pub(crate) is_off: bool,
-    /// Another machine has run with the key and the boot of this one.
+    /// Whether another machine has run with this one's key and writer epoch.
     pub(crate) is_forked: bool,
     /// The node has no links until this time.
     pub(crate) away_until: u64,
-    /// Costs of earlier runs.
+    /// Accumulated costs from before the node's last start.
     past: Cost,
     /// The scopes that the node wants at its start.
     pub(crate) first_interest: Interest,
-    /// Number of the present run. It grows with every start, so that the node ignores steps planned for
-    /// earlier runs.
+    /// Counter that grows with every start and crash, so that steps scheduled before a restart are ignored.
     pub(crate) run: u64,
 }
 
-/// A connection that the node keeps open.
+/// An outgoing connection that the node keeps open, with its dial targets and backoff state.
 #[derive(Clone)]
 pub(crate) struct Uplink {
     pub(crate) targets: Vec<NodeId>,
@@ -63,7 +62,7 @@ pub(crate) struct Uplink {
     pub(crate) home_first: bool,
 }
 
-/// The state that a crash destroys.
+/// In-memory state of a running node, which a crash destroys.
 pub(crate) struct Running {
     pub(crate) replica: Replica<FaultyStore>,
     pub(crate) engine: Engine,
@@ -81,7 +80,7 @@ pub(crate) struct Written {
     pub(crate) event: EventId,
     /// Number that distinguishes successive values in documents that a site writes about itself.
     pub(crate) number: Option<u64>,
-    /// The audience whose receipt of the change is followed.
+    /// The audience to which the change's propagation latency is measured, if any.
     pub(crate) follow: Option<Audience>,
 }
 
@@ -121,12 +120,12 @@ impl Node {
         }
     }
 
-    /// Returns the scopes that the node wants to hold.
+    /// Returns the scopes that the node currently replicates.
     pub(crate) fn interest(&self) -> &Interest {
         self.running.as_ref().map_or(&self.first_interest, |running| &running.engine.node.config.interest)
     }
 
-    /// Returns the cost of all runs of the node.
+    /// Returns the node's total cost across all restarts.
     pub(crate) fn cost(&self) -> Cost {
         self.running.as_ref().map_or(self.past, |running| self.past.and(running.cost()))
     }
@@ -159,7 +158,7 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the last place of a chain that the node's disk holds.
+    /// Returns the last sequence number of a chain that is on the node's disk.
     pub(crate) fn holds(&self, scope: &Scope, chain: &ChainId) -> u64 {
         match &self.running {
             Some(running) => running.replica.vector(scope).seq(chain),
@@ -225,7 +224,7 @@ fn interest_of(kind: &PeerKind) -> Interest {
     ]))
 }
 
-/// The nodes that a followed change concerns.
+/// The nodes to which a tracked change must propagate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Audience {
     /// All hubs.

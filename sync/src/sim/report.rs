@@ -74,7 +74,7 @@ pub struct Cost {
     pub bytes: u64,
     /// New events from peers.
     pub received: u64,
-    /// Events from peers that the hub already held.
+    /// Events from peers that the hub already stored.
     pub received_again: u64,
     /// Searches of the log for a starting position.
     pub log_searches: u64,
@@ -114,12 +114,12 @@ impl Cost {
     }
 }
 
-/// The cost for the hubs when all sites returned.
+/// The cost for the hubs when all sites reconnected after an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Returned {
-    /// Edges that returned.
+    /// Number of edges that reconnected.
     pub edges: u64,
-    /// Cost from the first return until convergence.
+    /// Cost from the first reconnection until convergence.
     pub cost: Cost,
 }
 
@@ -138,7 +138,7 @@ pub struct Glance {
     pub connections: usize,
 }
 
-/// Counts of one run.
+/// Counters of one simulation run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Simulated steps.
@@ -159,19 +159,19 @@ pub struct Totals {
     pub acknowledged: u64,
     /// Checkpoints of sites.
     pub checkpoints: u64,
-    /// Boot retirements of sites.
+    /// Epoch fences written by sites.
     pub closings: u64,
     /// Events that were signed without authorisation and refused.
     pub refused: u64,
     /// Events of a stolen key that nodes accepted. None of them has effect in the end.
     pub stolen: u64,
-    /// Upper bound on the acknowledged writes whose only disk was rolled back.
+    /// Upper bound on the acknowledged writes that were legitimately lost, because their only disk was rolled back.
     pub exempt: u64,
     /// Conditions that engines raised.
     pub conditions: u64,
     /// New events that hubs accepted from peers.
     pub hub_events: u64,
-    /// Events that hubs received but already held.
+    /// Events that hubs received but already stored.
     pub hub_duplicates: u64,
     /// Number of faults of each kind: crashes, partitions, broken connections, cuts, and rolled-back or
     /// copied disks.
@@ -196,7 +196,7 @@ impl Totals {
     }
 }
 
-/// A run without any violated property.
+/// Results of a simulation run in which every property held.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The scenario's name.
@@ -218,21 +218,19 @@ pub struct Report {
     pub greeting_bytes_max: u64,
     /// Total virtual time.
     pub virtual_ms: u64,
-    /// Counts.
+    /// Counters of the run.
     pub totals: Totals,
     /// Total cost for all hubs.
     pub hubs: Cost,
-    /// Largest memory of the sessions at one hub.
+    /// Peak memory of the sessions at any one hub.
     pub sessions_max: Footprint,
-    /// Time until each node durably held each followed change of a profile, in milliseconds and in order of
-    /// arrival.
+    /// Time until each node durably stored each tracked profile change, in milliseconds and in order of arrival.
     pub policy_ms: Vec<u64>,
-    /// Time until each hub durably held each followed change of a machine, in milliseconds and in order of
-    /// arrival.
+    /// Time until each hub durably stored each tracked machine change, in milliseconds and in order of arrival.
     pub machine_ms: Vec<u64>,
-    /// Followed changes that did not reach their whole audience.
+    /// Number of tracked changes that did not reach their whole audience.
     pub not_arrived: usize,
-    /// Cost for the hubs when the sites returned from an outage, if there was one.
+    /// Cost for the hubs when the sites reconnected after an outage, if there was one.
     pub returned: Option<Returned>,
     /// Hash of all simulated steps. It is equal for an equal scenario, seed and version of the software.
     pub trace: String,

@@ -9,14 +9,14 @@ use driftless_core::store::FailureRates;
 
 use super::capacity::Capacity;
 
-/// One experiment. All times are virtual milliseconds.
+/// Parameters of one simulation: the fleet, its links, its workload and its faults. All times are virtual milliseconds.
 #[derive(Debug, Clone)]
 pub struct Scenario {
     /// Name of the scenario, as in the command that replays it.
     pub name: String,
     /// Number of regions. Hubs and sites are evenly spread over them.
     pub regions: usize,
-    /// Number of hubs, at least one for each region. Every hub holds everything and peers with all others.
+    /// Number of hubs, at least one for each region. Every hub stores everything and peers with all others.
     pub hubs: usize,
     /// Number of sites.
     pub sites: usize,
@@ -31,19 +31,19 @@ pub struct Scenario {
     pub hubs_alike: bool,
     /// Duration of the phase with work and faults.
     pub busy_ms: u64,
-    /// Longest time in which the fleet must converge after the last fault.
+    /// Deadline for the fleet to converge after the last fault.
     pub settle_ms: u64,
     /// Interval between checks of properties during the phase with work and faults.
     pub step_ms: u64,
     /// Properties of connections.
     pub links: Links,
-    /// Writes of people and sites.
+    /// Writes of operators and sites.
     pub work: Work,
     /// Simulated faults.
     pub faults: Faults,
 }
 
-/// Properties of connections.
+/// Properties of each kind of connection in a scenario.
 #[derive(Debug, Clone)]
 pub struct Links {
     /// Connections between nodes of one site, and between hubs of one region.
@@ -52,7 +52,7 @@ pub struct Links {
     pub between_regions: Link,
     /// Connections between edges and hubs.
     pub edges: Link,
-    /// Silence after which a connection ends.
+    /// Idle timeout, after which a silent connection ends.
     pub idle_timeout_ms: u64,
 }
 
@@ -85,7 +85,7 @@ pub struct Recording {
     pub down: Arc<Capacity>,
 }
 
-/// Mean times between writes. 0 stands for never.
+/// Workload of a scenario, as mean times between writes. 0 means never.
 #[derive(Debug, Clone, Default)]
 pub struct Work {
     /// Interval between writes of operators, at any hub.
@@ -96,24 +96,25 @@ pub struct Work {
     pub checkpoint_every_ms: u64,
     /// Policy by which sites write checkpoints, as edges do. `None` keeps all history.
     pub history: Option<CheckpointPolicy>,
-    /// Policy by which nodes of sites retire their boots, as edges do. `None` retires none.
+    /// Policy by which nodes of sites fence their old writer epochs, as edges do. `None` fences none.
     pub boots: Option<ClosingPolicy>,
     /// Interval between events that a site signs without authorisation.
     pub void_every_ms: u64,
-    /// Most events in one write of an operator.
+    /// Maximum number of events in one burst of operator writes.
     pub burst_max: u64,
     /// Interval between changes of machines, each written by a node of its site.
     pub machine_every_ms: u64,
-    /// Changes of machines for each one that is followed to all hubs. 0 follows none.
+    /// Sampling interval: the propagation to all hubs is measured for one in this many machine changes. 0 measures
+    /// none.
     pub machines_per_followed: u64,
-    /// Times at which an operator changes a profile that every site holds. Each change is followed to all
-    /// nodes.
+    /// Times at which an operator changes a profile that every site replicates. Its propagation to all nodes is
+    /// measured.
     pub policies_ms: Vec<u64>,
     /// Time at which writing ends, if before the faults do.
     pub until_ms: Option<u64>,
 }
 
-/// Mean times between faults. 0 stands for never.
+/// Faults of a scenario, mostly as mean times between them. 0 means never.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
     /// Interval between broken connections.
@@ -151,7 +152,7 @@ pub struct Faults {
     pub stolen_key_revoked_ms: Option<u64>,
 }
 
-/// Failures of disks. A failing disk ends its node, which loses power and restarts.
+/// Simulated disk failures. A node whose disk fails loses power and restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskFaults {
     /// Rates of failing calls.
@@ -245,7 +246,7 @@ impl Scenario {
     pub fn failing_disks() -> Self {
         let mut scenario = Self::several_nodes();
         scenario.name = "failing_disks".into();
-        // A disk that is rolled back or copied would excuse losses that must not happen here.
+        // Rolled-back and cloned disks would make the checkers tolerate losses that must not happen here.
         (scenario.faults.rollback_every_ms, scenario.faults.copies) = (0, 0);
         scenario.faults.crash_every_ms = 8_000;
         scenario.faults.disks = Some(DiskFaults {

@@ -237,8 +237,8 @@ fn disks_that_lose_old_parts_of_their_logs_are_repaired_while_work_goes_on() {
     }
 }
 
-/// Crashes a node and deletes the first run of each scope that it holds completely. Returns the number of
-/// deleted runs.
+/// Crashes a node and deletes the first segment of each scope that it stores completely. Returns the number of deleted
+/// segments.
 fn lose_first_runs(world: &mut World, node: usize) -> u64 {
     let reference = world.replica(0).unwrap();
     let held: Vec<_> = reference.scopes().map(|scope| (scope.clone(), reference.vector(scope))).collect();
@@ -267,7 +267,7 @@ fn lose_first_runs(world: &mut World, node: usize) -> u64 {
     lost
 }
 
-/// Reads everything back and asks peers for missing events, as daemons do continuously.
+/// Scrubs every store and requests missing events from peers, as daemons do continuously.
 fn keep_up(world: &mut World) {
     for node in 0..world.nodes.len() {
         let now = world.now;
@@ -306,7 +306,7 @@ fn a_lost_write_is_noticed() {
     assert_eq!(checkers::acknowledged(&world).unwrap_err().property, "acknowledged writes");
 }
 
-/// The value's boot may be retired since. The version vector then covers all its events.
+/// The value's writer epoch may have been fenced since, in which case the version vector covers even its lost events.
 #[test]
 fn a_lost_value_of_a_site_is_noticed() {
     let mut world = converged();
@@ -320,7 +320,7 @@ fn a_lost_value_of_a_site_is_noticed() {
     assert_eq!(reported_values::are_shown(&world).unwrap(), 0, "the disk that had it went back in time");
 }
 
-/// The rollback of another disk does not excuse the loss.
+/// The checker must not tolerate the loss because some other disk was rolled back.
 #[test]
 fn a_rolled_back_disk_excuses_what_it_lost_alone() {
     let mut world = converged();

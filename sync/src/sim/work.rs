@@ -1,4 +1,4 @@
-//! The actions of people and sites, and the software that they use.
+//! Kinds of simulated work by operators and sites, and the software releases that nodes run.
 
 use crate::proto::engine::PROTOCOL_VERSIONS;
 
@@ -24,19 +24,19 @@ pub(crate) enum Kind {
     Revocation,
 }
 
-/// The software that a node runs.
+/// The software release that a simulated node runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Release {
-    /// The first release. It knows no entries, and no reports of sites that are behind.
+    /// The first release, which supports neither entries nor reports of lagging sites.
     First,
     #[default]
     This,
-    /// A later release. It speaks a further protocol, sends unknown frames, and writes in a newer schema.
+    /// A future release, which offers a further protocol version, sends unknown frames, and writes in a newer schema.
     Later,
 }
 
 impl Release {
-    /// Returns the lowest and the highest protocol that the release speaks.
+    /// Returns the lowest and highest protocol version that the release supports.
     pub(crate) fn protocol(self) -> (u32, u32) {
         (PROTOCOL_VERSIONS.0, PROTOCOL_VERSIONS.1 + u32::from(self == Self::Later))
     }

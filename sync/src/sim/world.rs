@@ -36,14 +36,15 @@ use crate::proto::{CutTarget, Footprint, Input, Limits, Output, SessionId};
 
 /// Virtual time at which a world starts. It is not zero, so that sessions and clocks start at a later time.
 const BEGIN_MS: u64 = 1_000_000;
-/// Most frames that an engine may send to one peer for a single input. Real shells queue a thousand.
+/// Maximum number of frames that an engine may send to one peer for a single input. The real transport queues about a
+/// thousand.
 const BURST_FRAMES_MAX: usize = 512;
 /// Time that a node waits before it dials again.
 pub(crate) const BACKOFF_MS: std::ops::Range<u64> = 200..3_000;
 /// Time for which a node is down after a crash.
 pub(crate) const DOWN_MS: std::ops::Range<u64> = 100..8_000;
 
-/// A planned step.
+/// A step of the simulation, scheduled for a virtual time.
 #[derive(Debug)]
 pub(crate) enum Happening {
     Arrive {
@@ -64,8 +65,7 @@ pub(crate) enum Happening {
         uplink: usize,
         run: u64,
     },
-    /// One end learns that its connection is lost. `heard_at` is the last time at which it heard the other
-    /// end.
+    /// One end learns that its connection is lost. `heard_at` is when it last saw the other end.
     Lose {
         connection: u64,
         side: usize,
@@ -102,7 +102,7 @@ pub(crate) enum Happening {
     },
 }
 
-/// A fleet in virtual time.
+/// The state of a simulation: nodes, network, and the queue of steps in virtual time.
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
     /// What changes in the fleet during the run.
@@ -123,7 +123,7 @@ pub(crate) struct World {
     pub(crate) follower: Follower,
     pub(crate) complete_states: CompleteStates,
     pub(crate) before_return: Option<outage::Before>,
-    /// Largest memory of the sessions at one hub.
+    /// Peak memory of the sessions at any one hub.
     pub(crate) sessions_max: Footprint,
     /// Number of disk failures.
     pub(crate) disk_faults: FaultCounts,
@@ -317,7 +317,7 @@ impl World {
         self.nodes[node].running.as_ref().is_some_and(|running| running.engine.uplink_elsewhere())
     }
 
-    /// Ends surplus uplinks, as an edge's shell does. The connected nodes of a site share one uplink.
+    /// Closes a node's uplink if another node of its site provides one, as an edge daemon does.
     fn end_needless_uplink(&mut self, node: NodeId) -> Result<(), Broken> {
         if !self.has_uplink_elsewhere(node) {
             return Ok(());
@@ -399,7 +399,7 @@ impl World {
         self.start_as(node, boot)
     }
 
-    /// Starts a node with this boot.
+    /// Starts a node with this writer epoch.
     pub(crate) fn start_as(&mut self, node: NodeId, boot: Boot) -> Result<(), Broken> {
         self.note(3, node, &boot.0);
         if let Err(error) = self.nodes[node].start(boot, self.limits) {
@@ -490,7 +490,7 @@ impl World {
         self.nodes[node].running.as_ref().map(|running| &running.replica)
     }
 
-    /// Returns the clock that a node shows to people.
+    /// Returns a node's wall-clock time in Unix milliseconds, including its skew.
     pub(crate) fn clock(&self, node: NodeId) -> u64 {
         (1_700_000_000_000 + self.now).saturating_add_signed(self.nodes[node].skew_ms)
     }

@@ -1,8 +1,8 @@
-//! Which node of a site keeps the uplink.
+//! Chooses which node of a site keeps the uplink to a hub.
 //!
-//! Nodes of one site that reach each other need one session with a hub among them. The others get everything from the
-//! node that has it. Each node says whether it has one. The shell of a node gives its own up while another node with a
-//! smaller key has one. Two uplinks cost bytes and do no harm, so the nodes need no vote.
+//! Connected nodes of one site need only one hub session between them, and the others sync through the node that has
+//! it. Each node advertises whether it has an uplink. The daemon closes its own while a node with a smaller key has
+//! one. A duplicate uplink only costs bandwidth, so no election is needed.
 
 use super::sessions::Sessions;
 use crate::proto::frame::Frame;
@@ -12,14 +12,14 @@ use crate::proto::reason::Violation;
 use crate::proto::session::Session;
 use crate::proto::this_node::ThisNode;
 
-/// What the other nodes of the site know of this node's uplink.
+/// The uplink status that this node last advertised to the other nodes of its site.
 #[derive(Debug, Default)]
 pub(crate) struct Uplink {
     told: bool,
 }
 
 impl Uplink {
-    /// Tells the other nodes of the site whether this node has an uplink, when that has changed.
+    /// Advertises to the other nodes of the site whether this node has an uplink, if that has changed.
     pub(crate) fn tell(&mut self, sessions: &mut Sessions, node: &ThisNode, out: &mut Vec<Output>) {
         let has_uplink = !sessions.hub_ids().is_empty();
         if node.is_hub() || self.told == has_uplink {
@@ -30,7 +30,7 @@ impl Uplink {
         siblings.for_each(|session| session.send(&Frame::Uplink(has_uplink), Class::Control, out));
     }
 
-    /// Tells a node of the site that has just greeted.
+    /// Advertises this node's uplink, if it has one, to a node of the same site that has just completed its handshake.
     pub(crate) fn begin(&self, session: &mut Session, node: &ThisNode, out: &mut Vec<Output>) {
         if self.told && is_sibling(session, node) {
             session.send(&Frame::Uplink(true), Class::Control, out);
@@ -38,7 +38,7 @@ impl Uplink {
     }
 }
 
-/// Takes what another node of the site says of its uplink.
+/// Records the uplink status that a peer advertises. It is a protocol violation unless the peer is of the same site.
 pub(crate) fn take(session: &mut Session, has_uplink: bool, node: &ThisNode) -> Result<(), Violation> {
     if !is_sibling(session, node) {
         return Err(Violation::Turn("uplink"));
@@ -47,14 +47,14 @@ pub(crate) fn take(session: &mut Session, has_uplink: bool, node: &ThisNode) -> 
     Ok(())
 }
 
-/// Lists the live sessions with nodes of this site that say that they have an uplink.
+/// Lists the live sessions with other nodes of this site that advertise an uplink.
 pub(crate) fn elsewhere<'a>(sessions: &'a Sessions, node: &'a ThisNode) -> impl Iterator<Item = &'a Session> {
-    // A hub has no site, and many sessions to look through.
+    // Skip the scan on a hub, which has no site and many sessions.
     let all = (!node.is_hub()).then(|| sessions.values()).into_iter().flatten();
     all.filter(|session| session.has_uplink && is_sibling(session, node))
 }
 
-/// Tells whether a live session is one with another node of this site.
+/// Returns whether `session` is live and its peer is another node of this site.
 fn is_sibling(session: &Session, node: &ThisNode) -> bool {
     session.is_live() && session.peer.kind.is_of_site(&node.config.local.kind)
 }

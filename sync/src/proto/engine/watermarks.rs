@@ -1,17 +1,19 @@
-//! Confirms provisional events once this node holds a complete state of one of its sources.
+//! Confirms provisional events once this node stores a complete state of one of its sources (the peers that it syncs
+//! from).
 //!
 //! Hub events are provisional on arrival (see [`Replica::complete`]). A session confirms them in one of three ways:
 //!
-//! - **The `COMPLETE` flag** of an event frame says that the sender has now sent its whole state and is not catching
+//! - **The `COMPLETE` flag** of an event frame means that the sender has now sent its whole state and is not catching
 //!   up itself. If that session delivered all provisional events, they are confirmed in the same commit. This is the
-//!   usual case, and it costs no frame.
+//!   usual case, and it needs no extra frame.
 //! - **A request** lists the provisional chains, and the response is a watermark: the source's complete state at one
-//!   moment. The node confirms it when it has reached every listed event. This covers transfers that never drain,
-//!   several sources, restarts, and sources that are catching up themselves.
-//! - **A source of an older release** knows neither, so the node infers when its queue is empty: see [`legacy`].
+//!   moment. The node confirms it when it stores every listed event. This covers transfers that never drain, several
+//!   sources, restarts, and sources that are catching up themselves.
+//! - **A source of an older release** supports neither, so the node infers when its send queue is empty: see
+//!   [`legacy`].
 //!
-//! A hub confirms only on the word of another hub. A site's node holds one site, so its state is not complete for
-//! the others, whose holds it has never seen.
+//! A hub accepts only other hubs as sources. An edge stores a single site, so its state is not complete for other
+//! sites, whose holds it has never seen.
 
 mod legacy;
 mod own_events;
@@ -47,7 +49,7 @@ pub type RequiredScopes = Box<dyn FnMut(&ReplicaView<'_>) -> BTreeSet<Scope> + S
 /// The receiving side of watermarks.
 #[derive(Default)]
 pub(crate) struct Watermarks {
-    /// The sources with which a confirmation is under way. An idle node has none.
+    /// Progress of each session with a confirmation in progress. Empty on an idle node.
     transfers: BTreeMap<SessionId, Transfer>,
     /// Whether provisional events have appeared that no open transfer will confirm.
     should_ask_all: bool,
@@ -61,7 +63,8 @@ pub(crate) struct Watermarks {
 #[derive(Default)]
 struct Requirement {
     compute: Option<RequiredScopes>,
-    /// The scopes of the last confirmed state, and of later states that lacked some of theirs.
+    /// Scopes required by the last confirmed state, and by later states that could not be confirmed for lack of a
+    /// scope.
     scopes: BTreeSet<Scope>,
 }
 
@@ -143,7 +146,7 @@ impl Watermarks {
         Ok(())
     }
 
-    /// Schedules a request to a peer whose answer may have changed, if this node is catching up.
+    /// Schedules a watermark request to a peer whose complete state may have changed, if this node is catching up.
     pub(crate) fn ask(&mut self, session: &Session, node: &ThisNode, replica: &Replica) {
         if replica.is_catching_up() && session.is_live() && is_source(session, node) {
             let transfer = self.transfers.entry(session.id).or_default();
@@ -154,13 +157,14 @@ impl Watermarks {
         }
     }
 
-    /// Follows a change of this node's interest. No earlier watermark covers a scope that was evicted meanwhile.
+    /// Handles a change of this node's interest. Pending watermarks no longer cover the `removed` scopes, which were
+    /// evicted.
     pub(crate) fn interest_changed(&mut self, removed: &[Scope]) {
         self.transfers.values_mut().for_each(|transfer| transfer.leave(removed));
         self.should_ask_all = true;
     }
 
-    /// Follows a commit that changed these scopes.
+    /// Handles a commit that changed these scopes.
     pub(crate) fn committed(&mut self, changed: &[Scope], replica: &Replica) {
         let boundary = replica.provisional_boundary();
         // Events from a bundle have no transfer of their own.
@@ -232,7 +236,7 @@ impl Watermarks {
                 transfer.finish();
             }
             let is_open = transfer.is_open();
-            // What this source delivered and did not confirm, another one may.
+            // Another source may confirm what this one delivered but did not confirm.
             self.should_ask_all |= !is_open && !transfer.received.is_empty();
             is_open
         });

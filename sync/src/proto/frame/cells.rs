@@ -1,10 +1,10 @@
-//! Cells on the wire.
+//! Wire format of IBLT cells.
 //!
 //! ```text
 //! cells = first varint | root [16] if first is 0 | scopes varint | number varint | cell*
-//! cell  = items [16] | checks [4] | count less what is expected at its place, zigzag varint
+//! cell  = items [16] | checks [4] | count minus the expected count at its index, zigzag varint
 //! ```
-//! About 21 bytes a cell: cell i of a sketch of n scopes counts about 2n/(i + 2) of them.
+//! A cell takes about 21 bytes, because the count of cell i in an IBLT of n scopes is close to 2n/(i + 2).
 
 use driftless_core::event::codec::{DecodeError, Reader, Writer};
 
@@ -40,7 +40,7 @@ pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Cells, DecodeError> {
     Ok(Cells { root, first, scopes, cells })
 }
 
-/// Reads a number of cells.
+/// Decodes a cell count or index, and checks it against the size of the IBLT.
 pub(super) fn number(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
     match usize::try_from(reader.varint("cells")?) {
         Ok(number) if number <= SKETCH_CELLS => Ok(number),

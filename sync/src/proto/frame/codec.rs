@@ -1,16 +1,16 @@
-//! The body of event frames: a pack of records, compressed when that pays.
+//! Encodes the body of event frames: a pack of records, compressed if that saves enough.
 //!
 //! ```text
 //! body  = flags u8 | noise length varint | noise | plain          plain and noise: see core's pack
 //!       | flags u8 | noise length varint | noise | plain length varint | zstd frame of plain
-//! flags = 1 compressed | 2 builds on what came before | 4 the next may build on this | 8 complete
+//! flags = 1 compressed | 2 uses the prefix | 4 keep as prefix for the next frame | 8 complete
 //! ```
-//! While a peer is being filled, its frames build on each other: the end of each is a prefix for the compression of the
-//! next. So small frames compress almost as well as one large one. Both sides have that end in hand anyway. The sender
-//! says when to keep it. Frames that build on nothing are the same for every peer and are encoded once.
+//! While a peer catches up, the end of each frame is the zstd prefix (dictionary) for the next, so small frames
+//! compress almost as well as one large frame. Both sides have those bytes already, and a flag from the sender says
+//! when to keep them. Frames without a prefix are identical for every peer and are encoded once.
 //!
-//! How strongly bytes are compressed is a constant; no measurement of the link has a part in it. The
-//! plain length is bounded before anything is decompressed, and the decompressor never writes beyond it.
+//! The compression level is a constant and never depends on link measurements. The uncompressed length is checked
+//! before decompression, and the decompressor never writes beyond it.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -20,39 +20,40 @@ use driftless_core::event::pack::{Pack, Unpacked};
 use driftless_core::ids::FleetId;
 use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound};
 
-/// Most bytes of a pack in one frame before compression.
+/// Maximum uncompressed size of the pack in one frame, in bytes.
 pub const EVENTS_BYTES_MAX: usize = super::FRAME_BYTES_MAX - 1_024;
-/// Most bytes that are kept for the next frame to build on, of each direction of a session.
+/// Maximum size of the compression prefix kept for each direction of a session, in bytes.
 pub const PREFIX_BYTES_MAX: usize = 64 << 10;
-/// Below this, compression is not tried, in bytes.
+/// Minimum size at which compression is attempted, in bytes.
 const COMPRESS_BYTES_MIN: usize = 128;
 const COMPRESS_LEVEL: i32 = 3;
 const COMPRESSED: u8 = 1;
 const BUILDS: u8 = 2;
 const KEEP: u8 = 4;
 const COMPLETE: u8 = 8;
-/// Largest pack for a context that is used again, in bytes. A context grows with its input, and an edge keeps it.
+/// Maximum size of a pack that uses the cached zstd context, in bytes. A context grows with its input, and an edge
+/// would keep that memory.
 const REUSED_BYTES_MAX: usize = 4 << 10;
 
-// A small frame costs less than a new context. No frame depends on what a context did before. A context that refers to
-// a prefix cannot outlive it.
+// Contexts are cached because creating one costs more than compressing a small frame. No frame depends on a context's
+// earlier use. A context that refers to a prefix cannot outlive it, so it is not cached.
 thread_local! {
     static COMPRESSOR: Cell<Option<CCtx<'static>>> = const { Cell::new(None) };
     static DECOMPRESSOR: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
 }
 
-/// What the next frame of one direction may build on.
+/// The compression prefix (zstd dictionary) for the next frame in one direction of a session.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Prefix {
     bytes: Arc<[u8]>,
-    /// Tells equal prefixes of several sessions apart from others; 0 for none.
+    /// Identifies the prefix, so that sessions with the same one can share encoded frames. 0 means no prefix.
     pub(crate) serial: u64,
 }
 
 /// What the sender of a frame of events still has to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Backlog {
-    /// More events follow, and may build on this frame.
+    /// More events follow, and may use this frame as their compression prefix.
     More,
     /// The send queue is empty.
     Drained,
@@ -75,17 +76,17 @@ impl Backlog {
     }
 }
 
-/// An encoded body, ready for any number of sessions at the same place.
+/// An encoded frame body, which all sessions at the same log position can share.
 #[derive(Debug, Clone)]
 pub(crate) struct EventsBody {
-    /// The body without [`KEEP`].
+    /// The body without the [`KEEP_PREFIX`] flag.
     pub(crate) bytes: Arc<[u8]>,
-    /// What the next frame may build on.
+    /// Compression prefix for the next frame.
     pub(crate) next: Prefix,
 }
 
 impl EventsBody {
-    /// The flags of the frame.
+    /// Returns the frame's flags byte for a session with this backlog.
     pub(crate) fn flags(&self, backlog: Backlog) -> u8 {
         self.bytes[0]
             | match backlog {
@@ -97,7 +98,7 @@ impl EventsBody {
     }
 }
 
-/// Encodes bodies and tells them apart.
+/// Encodes frame bodies and gives each resulting compression prefix a unique serial number.
 #[derive(Debug, Default)]
 pub(crate) struct Codec {
     bodies: u64,
@@ -107,7 +108,7 @@ impl Codec {
     /// Encodes a pack, which must fit [`EVENTS_BYTES_MAX`].
     pub(crate) fn encode(&mut self, pack: &Pack, prefix: &Prefix) -> EventsBody {
         let bytes = pack.plain.len() + pack.noise.len();
-        assert!(bytes <= EVENTS_BYTES_MAX, "the sender reads no more of its log than fits a frame");
+        assert!(bytes <= EVENTS_BYTES_MAX, "a pack must fit into one frame");
         let mut writer = Writer { bytes: vec![0] };
         writer.blob(&pack.noise);
         match compress(&pack.plain, &prefix.bytes) {
@@ -124,8 +125,8 @@ impl Codec {
     }
 }
 
-/// Reads a body into records, with what the sender built on; `prefix` becomes what the next may build
-/// on.
+/// Decodes a frame body into records using the compression prefix `prefix`, which it replaces with the prefix for the
+/// next frame.
 pub(crate) fn decode(fleet: FleetId, body: &[u8], prefix: &mut Prefix) -> Result<Vec<Unpacked>, DecodeError> {
     let mut reader = Reader::new(body);
     let flags = reader.byte("events encoding")?;
@@ -152,7 +153,7 @@ pub(crate) fn decode(fleet: FleetId, body: &[u8], prefix: &mut Prefix) -> Result
     Pack { plain, noise }.records(fleet)
 }
 
-/// The end of two stretches of bytes, one after the other.
+/// Returns the last `PREFIX_BYTES_MAX` bytes of `before` followed by `bytes`.
 fn end_of(before: &[u8], bytes: &[u8]) -> Arc<[u8]> {
     let bytes = &bytes[bytes.len().saturating_sub(PREFIX_BYTES_MAX)..];
     let before = &before[before.len().saturating_sub(PREFIX_BYTES_MAX - bytes.len())..];
@@ -173,7 +174,7 @@ fn compress(plain: &[u8], prefix: &[u8]) -> Option<Vec<u8>> {
         context.ref_prefix(prefix).ok()?;
         context.compress2(&mut compressed, plain).ok()?;
     }
-    // A frame has to be smaller by an eighth to be worth the receiver's time.
+    // Compression must save at least an eighth to justify the cost of decompressing.
     (compressed.len() < plain.len() - plain.len() / 8).then_some(compressed)
 }
 

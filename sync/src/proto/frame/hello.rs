@@ -1,4 +1,4 @@
-//! The greeting, as it stands on the wire.
+//! Wire format of the handshake.
 
 use driftless_core::capability::{Capabilities, Capability};
 use driftless_core::event::codec::{DecodeError, Reader, Writer};
@@ -41,7 +41,7 @@ pub(super) fn encode(body: &mut Writer, hello: &Hello) {
             scopes.iter().for_each(|held| held.encode(body));
         }
     }
-    // Release 0.1.0 skips all of these, and 0.2.0 the last. Trailing zeros are left out.
+    // Release 0.1.0 ignores all of these extensions, and 0.2.0 ignores the last. Trailing zeros are omitted.
     let extensions = [hello.knows_entries.into(), hello.offers_blobs.into(), hello.capabilities.bits()];
     let length = extensions.iter().rposition(|value| *value != 0).map_or(0, |last| last + 1);
     extensions[..length].iter().for_each(|value| body.varint(*value));

@@ -1,4 +1,4 @@
-//! What hubs ask each other about events, and what they answer.
+//! Queries between hubs about how far events have propagated, and their responses.
 
 #[cfg(test)]
 pub(in crate::proto) mod tests;
@@ -10,87 +10,88 @@ use driftless_core::name::Scope;
 
 use crate::proto::interest::PeerKind;
 
-/// Most events that one inquiry is about.
+/// Maximum number of events in one query.
 pub const PLACES_MAX: usize = 256;
 
-/// Most peers, or sites, that one answer lists.
+/// Maximum number of peers or sites in one response.
 pub const ANSWER_ENTRIES_MAX: usize = 2_048;
 
-/// What a hub asks another.
+/// A query from one hub to another about the propagation of events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
-    /// How one event stands with the nodes of one site, or of every site.
+    /// Requests the delivery status of one event for the nodes of one site, or of every site.
     Deliveries {
         /// The event.
         place: EventPlace,
-        /// Namespace and name.
+        /// Namespace and name of the site; `None` for all sites.
         site: Option<(String, String)>,
-        /// Only peers with a key after this one.
+        /// Pagination cursor: only peers with a greater key are listed.
         after: Author,
     },
-    /// Which sites hold which of some events.
+    /// Requests which sites store which of the given events.
     Reach {
-        /// The events, at most [`PLACES_MAX`].
+        /// The events, at most [`QUERY_EVENTS_MAX`].
         places: Vec<EventPlace>,
-        /// Only sites after this namespace and name.
+        /// Pagination cursor: only sites after this namespace and name are listed.
         after: (String, String),
     },
 }
 
-/// What the other hub says.
+/// A hub's response to a [`PropagationQuery`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// To [`Question::Deliveries`]: peers by key.
+    /// Response to [`PropagationQuery::Deliveries`].
     Deliveries {
-        /// At most [`ANSWER_ENTRIES_MAX`].
+        /// Peers in key order, at most [`RESPONSE_ENTRIES_MAX`].
         peers: Vec<PeerDelivery>,
-        /// Whether there are more after the last one.
+        /// Whether another page follows.
         more: bool,
     },
-    /// To [`Question::Reach`]: sites by namespace and name.
+    /// Response to [`PropagationQuery::Reach`].
     Reach {
-        /// At most [`ANSWER_ENTRIES_MAX`].
+        /// Sites in order of namespace and name, at most [`RESPONSE_ENTRIES_MAX`].
         sites: Vec<SiteReach>,
-        /// Whether there are more after the last one.
+        /// Whether another page follows.
         more: bool,
     },
-    /// The hub was asked more often than `INQUIRIES_PER_MINUTE`.
+    /// The query was rejected by the rate limit, `QUERIES_PER_MINUTE`.
     Busy,
 }
 
-/// Which of the events that were asked about one site wants and holds.
+/// Which of the queried events one site is interested in, and which it stores.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SiteReach {
-    /// Namespace and name.
+    /// Namespace and name of the site.
     pub site: (String, String),
     /// Whether a session with a node of the site is open.
     pub connected: bool,
-    /// By event, in the order of the question: whether the site wants it and may hold it.
+    /// For each event, in query order: whether the site is interested in it and allowed to store it.
     pub wants: Bits,
-    /// By event: whether it is durable there. With several nodes connected: at each that wants it.
+    /// For each event: whether it is durable at the site. With several connected nodes, it must be durable at each one
+    /// that is interested.
     pub holds: Bits,
 }
 
-/// One bit for each event of a question, lowest first.
+/// Bit set with one bit for each event of a query, least significant bit first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Bits([u8; PLACES_MAX / 8]);
 
 impl Bits {
-    /// Whether a bit is set; none is beyond [`PLACES_MAX`].
+    /// Returns whether bit `at` is set; false from [`QUERY_EVENTS_MAX`] on.
     pub fn get(&self, at: usize) -> bool {
         self.0.get(at / 8).is_some_and(|byte| byte & (1 << (at % 8)) != 0)
     }
 
-    /// Sets a bit, or clears it.
+    /// Sets or clears bit `at`.
     ///
     /// # Panics
-    /// Beyond [`PLACES_MAX`].
+    /// If `at` is not below [`QUERY_EVENTS_MAX`].
     pub fn set(&mut self, at: usize, value: bool) {
         let bit = 1 << (at % 8);
         if value { self.0[at / 8] |= bit } else { self.0[at / 8] &= !bit }
     }
 
-    /// The bits that are set in either.
+    /// Returns the bits that are set in either operand.
     #[must_use]
     pub fn union(mut self, other: &Self) -> Self {
         self.0.iter_mut().zip(other.0).for_each(|(byte, other)| *byte |= other);
@@ -103,7 +104,7 @@ impl Bits {
 }
 
 impl Question {
-    /// What to ask next, if an answer says that there is more.
+    /// Returns the query for the next page, or `None` if `answer` was the last page.
     pub fn next(&self, answer: &Answer) -> Option<Self> {
         match (self, answer) {
             (Self::Deliveries { place, site, .. }, Answer::Deliveries { peers, more: true }) => {
@@ -126,73 +127,73 @@ impl Question {
     }
 }
 
-/// Which event: its place in a chain. No index by id is needed to find it.
+/// Locates an event by scope, chain and sequence number, so that a replica finds it without an index by id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventPlace {
-    /// The scope of its document.
+    /// Scope of the event's document.
     pub scope: Scope,
-    /// Its author and that author's boot.
+    /// The event's author and writer epoch.
     pub chain: ChainId,
-    /// Its place in the chain, from 1.
+    /// Sequence number in the chain, starting at 1.
     pub seq: u64,
 }
 
-/// Where one event is on its way to one peer.
+/// Delivery status of one event to one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Delivery {
-    /// The peer has acknowledged that it is durable there.
+    /// The peer has acknowledged the event as durable.
     Durable,
     /// Sent, and not acknowledged yet.
     InFlight,
-    /// Behind others, the link or the peer being slower than what is written.
+    /// Queued behind other events, because the link or the peer is slower than the write rate.
     Waiting {
-        /// Events of the scope that the peer lacks: up to this one where `bytes` is given, else all.
+        /// Number of events of the scope that the peer lacks: up to this event if `bytes` is set, otherwise all.
         events: u64,
-        /// Bytes of their records; not counted where many peers are asked about.
+        /// Size of their records in bytes. Not computed for queries about many peers.
         bytes: Option<u64>,
     },
-    /// The node that answers does not hold the event itself.
+    /// The responding node does not store the event itself.
     NotHere,
     /// The peer is not connected.
     NotConnected {
-        /// For how long, in milliseconds.
+        /// Time since the peer disconnected, in milliseconds.
         for_ms: u64,
         /// Why the last session ended.
         reason: String,
     },
-    /// The peer does not want the scope, or may not hold it.
+    /// The scope is not in the peer's interest, or the peer may not store it.
     OutsideInterest,
-    /// The peer has not greeted, or its part of the scope is not known yet.
+    /// The handshake or the comparison of this scope is not finished, so the status is unknown.
     Comparing,
 }
 
-/// How one event stands with one peer.
+/// A peer and the delivery status of one event to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerDelivery {
     /// The peer's key.
     pub key: Author,
-    /// Who it is.
+    /// The peer's role and name.
     pub peer: PeerKind,
     /// Whether a session is open.
     pub connected: bool,
-    /// Whether an operator has cut this link at the node that answers, or a cut at either end closed the last session.
+    /// Whether an operator has cut this link at the responding node, or a cut at either end closed the last session.
     pub cut: bool,
-    /// How long ago the peer last acknowledged something or, if it has not, the session began, in
-    /// milliseconds: what is durable there was so by then.
+    /// Time since the peer's last acknowledgement or, without one, since the session began, in milliseconds. Events
+    /// reported as durable were durable by then.
     pub heard_ms: u64,
-    /// Where the event is.
+    /// Delivery status of the event.
     pub delivery: Delivery,
 }
 
-/// How far behind a peer is.
+/// Replication lag of a peer: the events that it has yet to receive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Events that it lacks.
+    /// Number of events that the peer lacks.
     pub events: u64,
-    /// Bytes of their records, as they are signed and stored.
+    /// Size of their signed, stored records, in bytes.
     pub bytes: u64,
-    /// When the oldest of them was written, by its author's clock, in milliseconds since 1970.
+    /// Write time of the oldest of these events by its author's clock, in Unix milliseconds.
     pub oldest_ms: Option<u64>,
-    /// Whether it is more than that: `BACKLOG_BYTES_MAX` ended the count.
+    /// Whether counting stopped at `BACKLOG_BYTES_MAX`, so that the real backlog is larger.
     pub more: bool,
 }

@@ -1,28 +1,28 @@
-//! Pages of sites with their presence, as they stand on the wire.
+//! Wire format of the site lists in presence and lag frames.
 
 use driftless_core::event::codec::{DecodeError, Reader, Writer};
 use driftless_core::name::{Scope, ScopeKind};
 
 use super::SCOPE_BYTES_MAX;
 
-/// Most sites that one frame tells of.
+/// Maximum number of sites in one presence frame.
 pub const PAGE_SITES_MAX: usize = 1_024;
-/// Most sites that a hub names as behind. So many of the longest names fit a frame.
+/// Maximum number of sites that a hub reports as lagging. This many names of maximum length fit into a frame.
 pub(crate) const BEHIND_SITES_MAX: usize = 4_096;
 
-/// What a site's scope begins with, which is not sent.
+/// Common prefix of all site scopes, which is omitted on the wire.
 pub(in crate::proto) const SITES: &str = "sites/";
 
-/// What a hub tells of one site in a frame.
+/// A hub's report of when it last saw one site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Told {
     /// The site's scope.
     pub site: Scope,
-    /// How long ago it was heard, in milliseconds; `None` while it is connected.
+    /// Time since the site was last seen, in milliseconds; `None` while it is connected.
     pub silent_ms: Option<u64>,
 }
 
-/// Writes a page.
+/// Encodes a page of presence reports.
 pub(crate) fn encode(body: &mut Writer, page: &[Told]) {
     body.varint(page.len() as u64);
     let mut before = SITES;
@@ -33,7 +33,7 @@ pub(crate) fn encode(body: &mut Writer, page: &[Told]) {
     }
 }
 
-/// Reads a page.
+/// Decodes a page of presence reports.
 pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Vec<Told>, DecodeError> {
     let count = reader.count(PAGE_SITES_MAX, "present sites")?;
     let mut page: Vec<Told> = Vec::with_capacity(count);
@@ -45,7 +45,7 @@ pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Vec<Told>, DecodeError> 
     Ok(page)
 }
 
-/// Writes the sites that are behind: their number plus one, or 0 for too many, and then their names.
+/// Encodes the lagging sites: their number plus one, or 0 for too many, and then their names.
 pub(crate) fn encode_behind(body: &mut Writer, sites: Option<&[Scope]>) {
     body.varint(sites.map_or(0, |sites| sites.len() as u64 + 1));
     let mut before = SITES;
@@ -55,7 +55,7 @@ pub(crate) fn encode_behind(body: &mut Writer, sites: Option<&[Scope]>) {
     }
 }
 
-/// Reads the sites that are behind.
+/// Decodes the lagging sites. Returns `None` if the sender had too many to list.
 pub(crate) fn decode_behind(reader: &mut Reader<'_>) -> Result<Option<Vec<Scope>>, DecodeError> {
     let Some(count) = reader.varint("sites behind")?.checked_sub(1) else { return Ok(None) };
     if count > BEHIND_SITES_MAX as u64 {
@@ -68,7 +68,7 @@ pub(crate) fn decode_behind(reader: &mut Reader<'_>) -> Result<Option<Vec<Scope>
     Ok(Some(sites))
 }
 
-/// Writes the name of a site without what it shares with the one before.
+/// Encodes a site's name with front coding: the length of the prefix shared with the previous name, then the rest.
 fn encode_site(body: &mut Writer, site: &Scope, before: &str) {
     let (name, before) = (&site.as_str()[SITES.len()..], &before[SITES.len()..]);
     let shared = name.bytes().zip(before.bytes()).take_while(|(a, b)| a == b).count();

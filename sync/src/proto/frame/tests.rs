@@ -60,7 +60,7 @@ const BACKLOGS: [Backlog; 4] = [
     Backlog::Complete { has_more: true },
 ];
 
-/// One of each kind, but events.
+/// Returns a sample of every frame type except events.
 pub(in crate::proto) fn frames() -> Vec<Frame> {
     vec![
         Frame::Hello(hello(&[
@@ -184,13 +184,13 @@ fn farewells_are_cut_to_size() {
 }
 
 proptest! {
-    /// Whatever arrives, decoding ends with a frame or an error.
+    /// Decoding any bytes returns a frame or an error, without panicking.
     #[test]
     fn arbitrary_bodies_do_no_harm(code in 0u8..24, body in proptest::collection::vec(any::<u8>(), 0..600)) {
         let _ = decode(&envelope(0, code, &[&body]));
     }
 
-    /// The same for frames that were right but for a few bytes.
+    /// Decoding a valid frame with a few corrupted bytes does not panic.
     #[test]
     fn nearly_right_bodies_do_no_harm(
         which in 0usize..15,

@@ -10,7 +10,7 @@
 use driftless_core::event::codec::{DecodeError, Reader, Writer};
 use driftless_core::event::watermark::Watermark;
 
-/// Most chains in one frame. Even with the longest scope names, they fit into 1 MiB.
+/// Maximum number of chains in one frame. Even with the longest scope names, they fit into 1 MiB.
 const PAGE_CHAINS_MAX: usize = 4_096;
 
 /// A message about watermarks. Only peers whose `Hello` has the capability send or receive one.
@@ -21,7 +21,7 @@ pub enum WatermarkFrame {
     /// The sender's complete state at one moment. It lists the requested chains, and every chain of which the
     /// receiver may lack something.
     Response(WatermarkPage),
-    /// The sender cannot answer yet, because two hubs are still finding out which scopes differ.
+    /// The sender cannot respond yet, because set reconciliation between the two hubs is still running.
     Unavailable,
     /// The sender's complete state has grown since a response that did not cover the whole request.
     Advanced,

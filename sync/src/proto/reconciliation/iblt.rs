@@ -1,24 +1,23 @@
-//! A rateless invertible Bloom lookup table: what two sets do not share, from a stream of cells whose
-//! length follows the difference and not the sets.
+//! A rateless invertible Bloom lookup table (IBLT), which computes the symmetric difference of two sets from a number
+//! of cells proportional to the difference, not to the sets.
 //!
-//! Pure values: items in, cells out, and back. It knows nothing of scopes, frames or peers.
+//! This module is a pure data structure and does not depend on scopes, frames or peers.
 //!
-//! A set is described by an endless sequence of *cells*. A cell adds up (by exclusive or) the items that fall into it
-//! and their checks, and counts them. Every item falls into the first cell and into cell i with probability 1/(1 +
-//! i/2). Of two sequences the difference, cell by cell, describes the items that only one side has: what both have
-//! cancels. A cell with one item left gives it away. Taken out of its other cells, that item uncovers more, until all
-//! cells are empty. Each difference takes about 1.35 cells if there are many, and 1.7 if there are few. A side with too
-//! few cells asks for more, which go on where the last ended. From Yang, Gilad, Alizadeh: Practical Rateless Set
-//! Reconciliation, SIGCOMM 2024.
+//! A set is encoded as an infinite sequence of *cells*. A cell stores the XOR of the items that map to it, the XOR of
+//! their checksums, and their count. Every item maps to the first cell, and to cell i with probability 1/(1 + i/2).
+//! Subtracting two sequences cell by cell cancels the shared items. Decoding then peels: a *pure* cell, with exactly
+//! one item, reveals that item, and removing it from its other cells makes more cells pure, until all are empty. This
+//! takes about 1.35 cells per differing item for large differences, and 1.7 for small ones. A decoder with too few
+//! cells requests the next ones. See Yang, Gilad, Alizadeh: Practical Rateless Set Reconciliation, SIGCOMM 2024.
 //!
-//! A [`Sketch`] keeps the beginning of that sequence while its set changes, for about 2·ln(cells) cells a change. So a
-//! description for a peer costs a copy.
+//! An [`Iblt`] maintains a prefix of that sequence incrementally, updating about 2·ln(cells) cells per change, so
+//! sending it to a peer only costs a copy.
 //!
-//! Items have to look random: they are taken from a cryptographic hash. Checks and places are not keyed. An attacker
-//! who chooses what is hashed can search long for a difference that does not decode. Callers have another way for that.
-//! The same goes for a sum of several items that passes for one, which by chance happens once in four thousand million
-//! looks at a cell. Nothing that is decoded is proven by its check: a hostile sender of cells can have any items found,
-//! and nothing else.
+//! Items must be uniformly random, such as the output of a cryptographic hash. Checksums and cell indices are not
+//! keyed, so an attacker who chooses the hash inputs can search for a difference that does not decode. Callers need a
+//! fallback for that, and for a cell with several items that looks pure, which happens by chance once in four billion
+//! checks. The checksum does not authenticate an item: a hostile sender of cells can make arbitrary items decode, but
+//! nothing more.
 //!
 //! ```
 //! use driftless_sync::proto::reconciliation::iblt::{Sketch, difference};
@@ -36,33 +35,34 @@
 //! assert_eq!(found.theirs, [item("only theirs")]);
 //! ```
 
-/// What sets consist of: 16 bytes that look random.
+/// An element of a reconciled set: 16 uniformly random bytes.
 pub type Item = [u8; 16];
 
-/// Most cells that are searched for pairs, most pairs at a time, and most times that they are: each costs a look
-/// at the whole set, and more cells need no such help.
+/// Maximum number of cells for which pair decoding is attempted. It and the next two limits (pairs per round, rounds)
+/// exist because each round scans the whole set, and larger tables decode well without it.
 const PAIRED_CELLS_MAX: usize = 32;
 const PAIRS_MAX: usize = 8;
 const PAIR_ROUNDS_MAX: usize = 4;
 
-/// The sum of the items that fall into one place. 32 bytes.
+/// One cell of an IBLT: the sum of the items that map to its index. It takes 32 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cell {
-    /// Exclusive or of the items, each as a big-endian number.
+    /// XOR of the items, each as a big-endian number.
     pub items: u128,
-    /// Exclusive or of the items' checks.
+    /// XOR of the items' checksums.
     pub checks: u32,
-    /// How many items; in a difference, ours less theirs.
+    /// Number of items. In a subtracted cell, the local count minus the remote count.
     pub count: i64,
 }
 
-/// The first cells of a set, kept while it changes.
+/// A prefix of a set's rateless IBLT, updated incrementally as the set changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sketch {
     cells: Vec<Cell>,
 }
 
-/// What a cell has left if that is one item of ours and one of theirs: their sums.
+/// Contents of a subtracted cell that appears to contain one local and one remote item: the XOR of both and of their
+/// checksums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pair {
     items: u128,
@@ -70,7 +70,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Whether an item is one of the two, as far as their checks tell.
+    /// Returns whether `item` is one of the two items, judging by their checksums.
     pub fn has(&self, item: &Item) -> bool {
         self.is_with(&Hashed::of(u128::from_be_bytes(*item)))
     }
@@ -80,12 +80,12 @@ impl Pair {
     }
 }
 
-/// What only one of two sets has. The order has no meaning.
+/// Symmetric difference of two sets, in no particular order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Difference {
-    /// Items of the first set.
+    /// Items only in the first set.
     pub ours: Vec<Item>,
-    /// Items of the second.
+    /// Items only in the second set.
     pub theirs: Vec<Item>,
 }
 
@@ -97,7 +97,7 @@ impl Difference {
 }
 
 impl Sketch {
-    /// The first so many cells of the empty set.
+    /// Creates the IBLT of the empty set, with `cells` cells.
     pub fn new(cells: usize) -> Self {
         Self { cells: vec![Cell::default(); cells] }
     }
@@ -107,36 +107,36 @@ impl Sketch {
         add(&mut self.cells, &Hashed::of(u128::from_be_bytes(*item)), 1);
     }
 
-    /// Takes out an item that is in the set.
+    /// Removes an item that is in the set.
     pub fn remove(&mut self, item: &Item) {
         add(&mut self.cells, &Hashed::of(u128::from_be_bytes(*item)), -1);
     }
 
-    /// The cells, from the first.
+    /// Returns the cells, starting at index 0.
     pub fn cells(&self) -> &[Cell] {
         &self.cells
     }
 
-    /// How many items the set has.
+    /// Returns the number of items in the set.
     pub fn items(&self) -> u64 {
         self.cells.first().map_or(0, |cell| cell.count.unsigned_abs())
     }
 }
 
-/// The difference of two sets by their first cells: of ours at least as many as of theirs, which decide.
-/// `None` if that many are too few.
+/// Decodes the symmetric difference of two sets from their first `theirs.len()` cells. Returns `None` if those are too
+/// few, or if `ours` is shorter.
 ///
-/// Whatever the cells are, this ends after at most as many items as there are cells.
+/// Decoding terminates for any input, after at most one item per cell.
 pub fn difference(ours: &[Cell], theirs: &[Cell]) -> Option<Difference> {
     difference_knowing(ours, theirs, &mut |_| vec![])
 }
 
-/// Does the same with the help of a caller that knows our items. It tells few differences from fewer cells.
+/// Decodes like [`difference`], but uses the caller's knowledge of the local set to decode small differences from fewer
+/// cells.
 ///
-/// Two items may share all of the few first cells; then none gives them away. But of all our items only one
-/// leaves, taken out of their sum, an item with the check that remains. `ours_of` says which belong to
-/// which pairs, and is asked when nothing else helps any more. One pair may so come out of each cell, beside
-/// the items that a cell gives away.
+/// Two items may share all of the first few cells, so that none of those is pure. But only one local item, XORed out of
+/// such a cell, leaves an item that matches the remaining checksum. When peeling stalls, `ours_of` is called to return
+/// the local items that belong to the given pairs. Each cell can thus yield one pair in addition to its peeled item.
 pub fn difference_knowing(
     ours: &[Cell],
     theirs: &[Cell],
@@ -148,7 +148,7 @@ pub fn difference_knowing(
     let mut pure: Vec<usize> = (0..cells.len()).collect();
     for round in 0.. {
         while let Some(at) = pure.pop() {
-            // Another item that was taken out may have emptied it since.
+            // Peeling another item may have emptied this cell since it was queued.
             let Some((hashed, sign)) = cells[at].single() else { continue };
             left = left.checked_sub(1)?;
             let side = if sign > 0 { &mut found.ours } else { &mut found.theirs };
@@ -164,7 +164,7 @@ pub fn difference_knowing(
         }
         for item in ours_of(&pairs) {
             let our = Hashed::of(u128::from_be_bytes(item));
-            // Taking out one of a pair leaves the other alone in its cell.
+            // Removing one item of a pair makes the cell pure.
             let Some(pair) = pairs.iter().find(|pair| pair.is_with(&our)) else { continue };
             if cells.iter().any(|cell| cell.pair().as_ref() == Some(pair)) {
                 found.ours.push(item);
@@ -178,7 +178,7 @@ pub fn difference_knowing(
     cells.iter().all(|cell| *cell == Cell::default()).then_some(found)
 }
 
-/// Takes an item out of its cells and notes which of them have one left.
+/// Removes an item from its cells, and appends those that become pure to `pure`.
 fn take_out(cells: &mut [Cell], hashed: &Hashed, sign: i64, pure: &mut Vec<usize>) {
     let length = cells.len();
     for place in Places::of(hashed).take_while(|place| *place < length) {
@@ -189,8 +189,8 @@ fn take_out(cells: &mut [Cell], hashed: &Hashed, sign: i64, pure: &mut Vec<usize
     }
 }
 
-/// How many items two sets do not share, roughly and rather too few than too many, from cells that are
-/// too few to tell which: by how far the counts of cells stray from what their density lets expect.
+/// Estimates the size of the symmetric difference from cells that are too few to decode it, using the variance of the
+/// cell counts. It tends to underestimate.
 pub fn estimate(ours: &[Cell], theirs: &[Cell]) -> usize {
     let Some(cells) = subtract(ours, theirs) else { return 0 };
     let surplus = cells.first().map_or(0, |cell| cell.count) as f64;
@@ -204,7 +204,7 @@ pub fn estimate(ours: &[Cell], theirs: &[Cell]) -> usize {
     if variance == 0.0 {
         return surplus.abs() as usize;
     }
-    // Less one standard error of a variance that was estimated from so many cells.
+    // Subtract one standard error of a variance estimated from this many cells.
     let doubt = 1.0 - (2.0 / cells.len() as f64).sqrt();
     (squares / variance * doubt).max(surplus.abs()) as usize
 }
@@ -216,13 +216,13 @@ impl Cell {
         self.count = self.count.wrapping_add(sign);
     }
 
-    /// What is left in a cell that may have one item of each side left, and no more.
+    /// Returns the cell's sums if it may contain exactly one item from each side.
     fn pair(&self) -> Option<Pair> {
         let is_pair = self.count == 0 && self.items != 0;
         is_pair.then_some(Pair { items: self.items, checks: self.checks })
     }
 
-    /// The only item in a cell and whose it is, if there is exactly one.
+    /// Returns the item and its sign (1 for local, -1 for remote) if the cell is pure.
     fn single(&self) -> Option<(Hashed, i64)> {
         if self.count != 1 && self.count != -1 {
             return None;
@@ -232,7 +232,7 @@ impl Cell {
     }
 }
 
-/// Ours less theirs, as many as there are of theirs; `None` if ours are fewer.
+/// Subtracts `theirs` from the first cells of `ours`. Returns `None` if `ours` is shorter.
 fn subtract(ours: &[Cell], theirs: &[Cell]) -> Option<Vec<Cell>> {
     let less = |(ours, theirs): (&Cell, &Cell)| Cell {
         items: ours.items ^ theirs.items,
@@ -249,7 +249,7 @@ fn add(cells: &mut [Cell], hashed: &Hashed, sign: i64) {
     }
 }
 
-/// An item with what follows from it.
+/// An item with its checksum and the seed of its cell indices.
 struct Hashed {
     item: u128,
     check: u32,
@@ -266,9 +266,10 @@ impl Hashed {
     }
 }
 
-/// The cells into which an item falls, ascending, without end. Falling into cell i with probability
-/// 1/(1 + i/2), an item passes over all of i + 1 to j with probability (i+1)(i+2) / ((j+1)(j+2)). The walk
-/// draws that and solves for j, so that it touches no cell in vain.
+/// Infinite iterator over the ascending indices of the cells that an item maps to.
+///
+/// An item maps to cell i with probability 1/(1 + i/2), so it skips all of i + 1 to j with probability (i+1)(i+2) /
+/// ((j+1)(j+2)). The iterator draws that probability and solves for j, so it never visits a skipped cell.
 struct Places {
     state: u64,
     next: u64,
@@ -286,8 +287,8 @@ impl Iterator for Places {
     fn next(&mut self) -> Option<usize> {
         let place = self.next;
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        // 32 random bits are a fraction in (0, 1]; root and division are exact by IEEE 754, so that
-        // every machine takes the same steps.
+        // 32 random bits give a fraction in (0, 1]. IEEE 754 defines the rounding of square root and division exactly,
+        // so every machine computes the same indices.
         let fraction = ((mix(self.state) >> 32) + 1) as f64 / 4_294_967_296.0;
         let passed = (place as f64 + 1.0) * (place as f64 + 2.0) / fraction;
         let next = ((passed + 0.25).sqrt() - 1.5).ceil();
@@ -296,7 +297,7 @@ impl Iterator for Places {
     }
 }
 
-/// A permutation of 64 bits after which each bit depends on all (splitmix64's).
+/// Mixes 64 bits with the splitmix64 finaliser, a permutation in which each output bit depends on all input bits.
 fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,7 +1,7 @@
-//! The summary of everything that a replica holds: one digest over all scopes, and a sketch from which a
-//! peer can tell which of them differ. Kept at each commit, for the scopes that changed.
+//! Summary of a whole replica: a root digest over all scopes, and an IBLT from which a peer can decode the scopes that
+//! differ. Each commit updates it for the scopes that changed.
 //!
-//! The [engine](crate::proto::engine) decides who compares what with whom.
+//! The [engine](crate::proto::engine) decides when and with whom it is compared.
 
 use std::sync::Arc;
 
@@ -12,26 +12,26 @@ use driftless_core::replica::Replica;
 use super::iblt::{Item, Sketch};
 use crate::proto::frame::{SKETCH_CELLS, ScopeTag, ShortDigest};
 
-/// A set of (scope, digest) pairs in two forms.
+/// The set of a replica's (scope, digest) pairs, as a root digest and as an IBLT.
 ///
-/// Each pair has a hash of 256 bits. The root digest is a hash of their number and of their sum, modulo 2^256. Equal
-/// sets have equal roots. That different sets have different ones rests on this: roots are compared between hubs that
-/// authenticated each other, and a hub that lies about its root only harms itself. Others choose what is hashed only by
-/// forking their own chains, one scope at a time. For an exclusive or, 256 forked scopes would be enough to solve for a
-/// collision. For a sum, that takes a search among the forks of very many scopes (Wagner's generalised birthday). Even
-/// then, only forks of that author go unnoticed, until one of its scopes changes again.
+/// Each pair has a 256-bit hash. The root digest hashes the number of pairs and the sum of their hashes modulo 2^256,
+/// so equal sets have equal roots. This additive hash resists collisions well enough here. Roots are compared only
+/// between mutually authenticated hubs, and a hub that lies about its root only harms itself. Other authors can choose
+/// hash inputs only by forking their own chains, one scope at a time. With XOR, 256 forked scopes would suffice to
+/// solve for a collision; with a sum, it takes a search among the forks of very many scopes (Wagner's generalised
+/// birthday attack). Even then, only that author's forks go unnoticed, until one of its scopes changes again.
 #[derive(Debug)]
 pub(crate) struct Summary {
-    /// The replica's position of which this is the summary.
+    /// Log position of the replica that this summary reflects.
     position: u64,
-    /// The sum, least significant first.
+    /// Sum of the pairs' hashes, least significant word first.
     sum: [u64; 4],
-    /// Shared with the sessions in which it is being sent, which keep what it was then.
+    /// The IBLT. It is copy-on-write, so sessions that are sending it keep their snapshot.
     sketch: Arc<Sketch>,
 }
 
 impl Summary {
-    /// Costs all scopes.
+    /// Computes the summary from scratch, in time linear in the number of scopes.
     pub(crate) fn of(replica: &Replica) -> Self {
         let sketch = Arc::new(Sketch::new(SKETCH_CELLS));
         let mut summary = Self { position: replica.position(), sum: [0; 4], sketch };
@@ -41,7 +41,7 @@ impl Summary {
         summary
     }
 
-    /// Follows the replica's last commit, which changed these scopes.
+    /// Updates the summary for the replica's last commit, which changed these scopes.
     pub(crate) fn follow(&mut self, changed: &[Scope], replica: &Replica) {
         for scope in changed {
             if let Some(before) = replica.before(scope) {
@@ -51,12 +51,12 @@ impl Summary {
         self.position = replica.position();
     }
 
-    /// Whether this is the summary of what the replica holds.
+    /// Returns whether the summary reflects the replica's current log position.
     pub(crate) fn is_of(&self, replica: &Replica) -> bool {
         self.position == replica.position()
     }
 
-    /// One digest over all scopes.
+    /// Returns the root digest over all scopes.
     pub(crate) fn root(&self) -> ShortDigest {
         let mut hasher = blake3::Hasher::new_derive_key("driftless root digest v2");
         hasher.update(&self.sketch.items().to_be_bytes());
@@ -66,7 +66,7 @@ impl Summary {
         first_bytes(hasher.finalize().as_bytes())
     }
 
-    /// The sketch as it is now.
+    /// Returns the current IBLT.
     pub(crate) fn sketch(&self) -> &Arc<Sketch> {
         &self.sketch
     }
@@ -76,7 +76,7 @@ impl Summary {
         self.sketch = sketch;
     }
 
-    /// Replaces a scope's digest. A scope of which nothing is held has none.
+    /// Replaces a scope's digest. The default digest means an empty scope, which is not in the set.
     fn replace(&mut self, scope: &Scope, before: &Digest, now: &Digest) {
         if before == now {
             return;
@@ -94,25 +94,25 @@ impl Summary {
     }
 }
 
-/// What stands in the sketch for a scope with a digest: the scope's tag, and 96 bits of a hash of both. By the tag, a
-/// peer looks up its own scope of that name.
+/// Returns the IBLT item for a scope with a digest: the scope's tag, and 96 bits of a hash of both. The tag lets a peer
+/// look up its own scope of that name.
 pub(crate) fn item(scope: &Scope, digest: &Digest) -> Item {
     item_of(scope, &hash(scope, digest))
 }
 
-/// The start of the hash of a scope's name. A few scopes among very many share theirs.
+/// Returns a scope's tag, a truncated hash of its name. Among very many scopes, a few tags collide.
 pub(crate) fn tag(scope: &Scope) -> ScopeTag {
     first_bytes(blake3::hash(scope.as_str().as_bytes()).as_bytes())
 }
 
-/// The tag of the scope for which an item stands.
+/// Extracts the scope's tag from an IBLT item.
 pub(crate) fn tag_of(item: &Item) -> ScopeTag {
     let mut tag = ScopeTag::default();
     tag.copy_from_slice(&item[..size_of::<ScopeTag>()]);
     tag
 }
 
-/// The first bytes of a hash, enough to tell two apart.
+/// Truncates a hash to its first `N` bytes.
 pub(crate) fn first_bytes<const N: usize>(bytes: &[u8; 32]) -> [u8; N] {
     let mut first = [0; N];
     first.copy_from_slice(&bytes[..N]);
@@ -142,7 +142,7 @@ fn words(hash: &[u8; 32]) -> [u64; 4] {
     words
 }
 
-/// Sums modulo 2^256.
+/// Adds two 256-bit numbers modulo 2^256.
 fn add(a: [u64; 4], b: [u64; 4]) -> [u64; 4] {
     let mut carry = 0;
     std::array::from_fn(|at| {
@@ -180,7 +180,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(testing::cases(24)))]
 
-        /// What is kept commit by commit is what all scopes give at once, whatever was written.
+        /// After any writes, the incrementally updated summary equals one computed from scratch.
         #[test]
         fn a_summary_that_was_kept_is_the_summary(commits in proptest::collection::vec(proptest::collection::vec(0u8..9, 0..4), 0..12)) {
             let mut replica = testing::open(MemoryStore::new(), 1, 1);

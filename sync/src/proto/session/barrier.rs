@@ -1,14 +1,14 @@
-//! Whether a peer of an older release has processed this node's side of the comparison.
+//! Tracks whether a peer of an older release has processed this node's side of the scope comparison.
 //!
-//! Until it has, the peer holds back the scopes that it is still comparing, so its empty send queue proves nothing.
+//! Until it has, the peer withholds the scopes that it is still comparing, so its empty send queue proves nothing.
 
-/// The state of the round trip that shows it.
+/// State of the probe round trip which shows that an older peer has processed this node's side of the comparison.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Barrier {
-    /// The peer may be waiting for an answer of this node.
+    /// The peer may be waiting for a response from this node.
     #[default]
     Needed,
-    /// A probe was sent after the last such answer.
+    /// A probe was sent after this node's last response.
     Sent,
     /// The peer has answered that probe.
     Passed,

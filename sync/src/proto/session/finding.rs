@@ -1,4 +1,4 @@
-//! How far a session has come with finding the scopes that differ.
+//! Per-session state of set reconciliation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use driftless_core::name::Scope;
 use crate::proto::frame::{Found, ShortDigest};
 use crate::proto::reconciliation::iblt::{Cell, Sketch};
 
-/// What a session is doing to find the scopes that differ.
+/// Stage of the set reconciliation by which two hubs identify the scopes that differ.
 #[derive(Debug)]
 pub(crate) enum Finding {
-    /// Everything was described by so many cells; the peer says what it finds.
+    /// This node has sent the first `sent` cells of its IBLT, and awaits the peer's result.
     Described { sketch: Arc<Sketch>, sent: usize },
-    /// The peer's cells are collected until they are enough.
+    /// This node is collecting the peer's IBLT cells until they decode.
     Collecting { root: ShortDigest, cells: Vec<Cell>, asked: usize },
-    /// A page was sent; the peer says what it finds. What was noted of scopes on it until then will
-    /// have to be compared with what was held then.
+    /// This node has sent a page of scope summaries, and awaits the peer's result. `offered` has the version vectors as
+    /// of sending, against which the result for scopes that have changed since is interpreted.
     Listing { after: Option<Scope>, through: Option<Scope>, offered: BTreeMap<Scope, Arc<Vector>> },
-    /// This node has read the peer's pages up to here. It says what it found in the last one after it has asked for the
-    /// vectors.
+    /// This node has read the peer's pages up to `through`. It sends `found`, the result for the last page, after
+    /// requesting the version vectors.
     Reading { through: Option<Scope>, last: bool, found: Option<Found> },
 }

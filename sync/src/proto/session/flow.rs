@@ -1,46 +1,45 @@
-//! Flow: how much may be on its way to a peer, how large frames are, and when the next may leave.
+//! Flow control: the send window, frame size and rate limit of one session.
 //!
-//! The transport delivers the frames of a session in order. So a change of policy waits for all that the transport got
-//! before. The window therefore follows the link: it grows while acknowledgements come quickly, and shrinks when they
-//! take longer than about a second. So what is under way is what the link carries in about that time. That includes the
-//! time of the peer's disk. What is behind it waits in the log, where the more urgent scope goes first. A cap on the
-//! rate of a link is a bucket of bytes that fills with time.
+//! The transport delivers a session's frames in order, so an urgent change waits behind everything already sent. The
+//! window therefore adapts to the link: it grows while acknowledgements return quickly, and shrinks when they are
+//! delayed by more than about a second, including the peer's disk time. About one second of data is thus in flight. The
+//! rest waits in the log, where higher-priority scopes go first. The optional rate limit is a token bucket.
 //!
-//! Times decide when and how much is sent, never how it is compressed.
+//! Timing decides when and how much is sent, never how it is compressed.
 
 use crate::proto::frame::codec::Prefix;
 use crate::proto::limits::Limits;
 
-/// Longest time that the last byte of a full window should need above the link's own latency.
+/// Queueing delay (round-trip time above the link's latency) beyond which the window shrinks.
 const FLIGHT_MS_MAX: u64 = 1_000;
-/// Up to this much above the link's latency, a full window grows.
+/// Queueing delay below which a full window grows.
 const FLIGHT_MS_GROW: u64 = 500;
-/// No link is taken to have a latency above this.
+/// Upper bound of the estimate of a link's latency.
 const LATENCY_MS_MAX: u64 = 750;
-/// How much a link with a capped rate may send at once after a rest, as time at that rate.
+/// Capacity of the rate limit's token bucket, as time at the configured rate.
 const BURST_MS: u64 = 250;
-/// Smallest stretch of log that is read for one frame, in bytes.
+/// Minimum number of log bytes read for one frame.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
-/// What compression is taken to make of the first frame: one byte of so many.
+/// Compression ratio assumed for the first frame.
 const RATIO_FIRST: usize = 4;
 const RATIO_MAX: usize = 32;
 
-/// The flow to one peer.
+/// Flow control state for one peer.
 #[derive(Debug)]
 pub(crate) struct Flow {
     window_bytes: usize,
-    /// Shortest time between a frame and its acknowledgement.
+    /// Minimum observed round-trip time, used as the link's latency.
     flight_ms_min: u64,
-    /// Frames before this one were sent with a larger window.
+    /// Number of the first frame sent after the window last shrank. Earlier frames cannot shrink it again.
     shrunk_before: u64,
-    /// Bytes of log in a byte on the wire, of the last large frame.
+    /// Compression ratio (log bytes per wire byte) of the last large frame.
     ratio: usize,
-    /// Thousandths of a byte that may be sent at a capped rate, below zero while a frame is paid off.
+    /// Token bucket balance, in thousandths of a byte. It is negative after a frame larger than the balance.
     allowance_milli: i64,
     allowance_at_ms: u64,
-    /// When a rate that is used up lets the peer have its turn again, while it waits for that.
+    /// Time at which sending may resume, while the peer is throttled by the rate limit.
     pub(crate) paced_until_ms: Option<u64>,
-    /// What the frames of each direction build on.
+    /// Compression prefixes for sent and for received frames.
     pub(crate) sent: Prefix,
     pub(crate) received: Prefix,
 }
@@ -60,30 +59,30 @@ impl Flow {
         }
     }
 
-    /// Most bytes of events that may be under way; one frame may reach beyond.
+    /// Returns the send window: the maximum bytes of events in flight, which one frame may exceed.
     pub(crate) fn window_bytes(&self, limits: &Limits) -> usize {
         let carried = limits.rate_bytes_per_second.map_or(usize::MAX, |rate| rate as usize);
         let floor = limits.window_bytes_min.min(limits.window_bytes);
         self.window_bytes.min(carried).clamp(floor, limits.window_bytes)
     }
 
-    /// About as many bytes of log are read for one frame: what makes half a window, in a few sizes, so
-    /// that peers at one place read the same.
+    /// Returns how many log bytes to read for one frame: enough to fill half a window after compression. The result is
+    /// rounded to a power of two, so that peers at the same log position can share frames.
     pub(crate) fn chunk_bytes(&self, limits: &Limits) -> usize {
         let bytes = self.window_bytes(limits) / 2 * self.ratio;
         let bytes = bytes.max(CHUNK_BYTES_MIN);
         if bytes >= limits.chunk_bytes { limits.chunk_bytes } else { 1 << bytes.ilog2() }
     }
 
-    /// Notes how a frame compressed.
+    /// Updates the compression ratio from a sent frame, if it is large enough.
     pub(crate) fn compressed(&mut self, log_bytes: usize, frame_bytes: usize) {
         if log_bytes >= CHUNK_BYTES_MIN / 2 {
             self.ratio = (log_bytes / frame_bytes.max(1)).clamp(1, RATIO_MAX);
         }
     }
 
-    /// Learns from an acknowledgement: its last frame was sent `flight_ms` ago, before `next`. It covers `bytes`.
-    /// `limited` says that the window was full.
+    /// Adjusts the window after an acknowledgement of `bytes`, whose last frame, `number`, was sent `flight_ms` ago.
+    /// `next` is the next frame number to send, and `limited` means that the window was full.
     pub(crate) fn acknowledged(
         &mut self,
         (number, next): (u64, u64),
@@ -103,25 +102,25 @@ impl Flow {
         }
     }
 
-    /// Pays for bytes that are sent.
+    /// Charges sent bytes to the rate limit's token bucket.
     pub(crate) fn spend(&mut self, bytes: usize) {
         self.allowance_milli = self.allowance_milli.saturating_sub_unsigned(bytes as u64 * 1_000);
     }
 
-    /// When events may be sent at the rate allowed; `None` for now.
+    /// Refills the token bucket, and returns when the rate limit next allows events, or `None` if it does now.
     pub(crate) fn wait_until_ms(&mut self, limits: &Limits, now_ms: u64) -> Option<u64> {
         let rate = limits.rate_bytes_per_second?.max(1);
         let passed_ms = now_ms.saturating_sub(self.allowance_at_ms);
         let allowance = self.allowance_milli.saturating_add_unsigned(rate.saturating_mul(passed_ms));
         self.allowance_milli = allowance.min(burst_milli(rate));
         self.allowance_at_ms = now_ms;
-        // Work may begin once a byte is left.
+        // Sending may start as soon as the balance is one byte.
         let owed_milli = u64::try_from(1_000 - self.allowance_milli).ok().filter(|owed| *owed > 0)?;
         Some(now_ms + owed_milli.div_ceil(rate))
     }
 }
 
-/// What may be sent at once after a rest: at least a byte.
+/// Returns the token bucket's capacity in thousandths of a byte: at least one byte.
 fn burst_milli(rate: u64) -> i64 {
     i64::try_from(rate.saturating_mul(BURST_MS)).unwrap_or(i64::MAX).max(1_000)
 }

@@ -1,47 +1,49 @@
-//! Between hubs: what this one announces next, and what it fetches if it comes no other way.
+//! Gossip between hubs: scheduled announcements, and fetches of announced events that arrive by no other path.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use driftless_core::name::Scope;
 
-/// The announcements of a session between hubs.
+/// Scheduled announcements and fetches of a session between hubs.
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
-    /// This node announces the heads of these scopes next.
+    /// Scopes whose heads go into the next announcement.
     announce: BTreeSet<Scope>,
     announce_at_ms: Option<u64>,
-    /// The peer announced more of these scopes than this node held. Each is fetched at its time if that is still so.
+    /// Scopes in which the peer announced events that this node lacks, each with the time at which to fetch them if
+    /// still missing.
     fetch: BTreeMap<Scope, u64>,
-    /// No later than the first of them is due.
+    /// Lower bound of the earliest time in `fetch`.
     fetch_at_ms: Option<u64>,
 }
 
 impl Gossip {
-    /// Tells when something is due.
+    /// Returns the deadlines of the next announcement and the next fetch.
     pub(crate) fn timers_ms(&self) -> impl Iterator<Item = u64> + use<> {
         self.announce_at_ms.into_iter().chain(self.fetch_at_ms)
     }
 
-    /// Has a scope announced, at this time unless announcements are due before.
+    /// Adds a scope to the next announcement, which is scheduled for `at_ms` unless it is already scheduled.
     pub(crate) fn announce(&mut self, scope: Scope, at_ms: u64) {
         self.announce.insert(scope);
         self.announce_at_ms.get_or_insert(at_ms);
     }
 
-    /// Gives the scopes to announce if announcements are due.
+    /// Removes and returns the scopes to announce, if the announcement is due.
     pub(crate) fn announcements(&mut self, now_ms: u64) -> Option<BTreeSet<Scope>> {
         self.announce_at_ms.take_if(|at_ms| *at_ms <= now_ms)?;
         Some(std::mem::take(&mut self.announce))
     }
 
-    /// Has a scope fetched at a time, or earlier if that was planned. Returns how many scopes there are to fetch.
+    /// Schedules a fetch of `scope` for `at_ms`, unless one is already scheduled. Returns the number of scopes to
+    /// fetch.
     pub(crate) fn fetch(&mut self, scope: Scope, at_ms: u64) -> usize {
         self.fetch.entry(scope).or_insert(at_ms);
         self.fetch_at_ms.get_or_insert(at_ms);
         self.fetch.len()
     }
 
-    /// Gives the scopes whose time has come.
+    /// Removes and returns the scopes whose fetch is due.
     pub(crate) fn fetches(&mut self, now_ms: u64) -> Vec<Scope> {
         if self.fetch_at_ms.is_none_or(|at_ms| at_ms > now_ms) {
             return vec![];
@@ -53,7 +55,7 @@ impl Gossip {
         due
     }
 
-    /// Fetches a scope no more, as the peer has said what it holds.
+    /// Cancels the fetch of a scope, because the peer has reported its version vector.
     pub(crate) fn settle(&mut self, scope: &Scope) {
         self.fetch.remove(scope);
     }

@@ -1,20 +1,19 @@
-//! The inquiries of one session.
+//! Tracks and rate-limits the propagation queries of one session.
 
 use std::collections::BTreeSet;
 
-/// Most inquiries of one hub that are looked into within a minute; further ones are answered with
-/// `Answer::Busy`.
+/// Maximum number of queries from one hub that are processed per minute. Further ones get the response `Busy`.
 pub const INQUIRIES_PER_MINUTE: u32 = 3_000;
-/// Most inquiries to one hub that wait for an answer.
+/// Maximum number of outstanding queries to one hub.
 pub const OPEN_INQUIRIES_MAX: usize = 64;
 
-/// The inquiries of one session.
+/// Outstanding queries to the peer, and the rate limit of queries from it.
 #[derive(Debug)]
 pub(crate) struct Inquiries {
     next: u64,
-    /// Asked, and not answered yet.
+    /// Numbers of the queries that await a response.
     open: BTreeSet<u64>,
-    /// How many of the peer's will be looked into until the next sweep.
+    /// Number of queries from the peer that may still be processed in this minute.
     allowance: u32,
 }
 
@@ -25,12 +24,12 @@ impl Default for Inquiries {
 }
 
 impl Inquiries {
-    /// Tells whether an answer of the peer is due.
+    /// Returns whether any query awaits the peer's response.
     pub(crate) fn is_owed(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// Gives the number of a new inquiry, unless too many wait for answers.
+    /// Allocates the number of a new query, or returns `None` if too many are outstanding.
     pub(crate) fn ask(&mut self) -> Option<u64> {
         if self.open.len() >= OPEN_INQUIRIES_MAX {
             return None;
@@ -41,19 +40,19 @@ impl Inquiries {
         Some(number)
     }
 
-    /// Takes an answer. Returns false if this node did not ask for it.
+    /// Marks a query as answered. Returns false if it was not outstanding.
     pub(crate) fn answered(&mut self, number: u64) -> bool {
         self.open.remove(&number)
     }
 
-    /// Tells whether to look into an inquiry of the peer.
+    /// Charges a query from the peer to its budget, and returns whether it is within the limit.
     pub(crate) fn take(&mut self) -> bool {
         let is_allowed = self.allowance > 0;
         self.allowance = self.allowance.saturating_sub(1);
         is_allowed
     }
 
-    /// Allows the peer as many inquiries as at first. This happens once a minute.
+    /// Resets the peer's query budget. Called once a minute.
     pub(crate) fn renew(&mut self) {
         self.allowance = INQUIRIES_PER_MINUTE;
     }

@@ -1,6 +1,6 @@
-//! What a peer still gets: places in the log, and frames that it has not acknowledged.
+//! A session's send queue: log positions from which to send, and unacknowledged frames.
 //!
-//! The log holds the events themselves. So a peer that lags costs a cursor for each scope.
+//! The events themselves stay in the log, so a lagging peer costs only one cursor per scope.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use driftless_core::name::Scope;
 
 use crate::proto::frame::inquiry::EventPlace;
 
-/// A place in the log from which a scope is still to be sent.
+/// Log position from which a scope has yet to be sent to a peer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cursor {
-    /// Everything up to here was sent or is held.
+    /// Log position up to which the peer stores or has been sent every event.
     pub(crate) after: u64,
-    /// Up to here also what came from hubs is sent to a hub.
+    /// Log position up to which even events received from other hubs are forwarded to a peer hub.
     pub(crate) all_until: u64,
 }
 
-/// The last place of each of some records.
+/// The chain and last sequence number of each record in a frame.
 pub(crate) type Places = Arc<[(ChainId, u64)]>;
 
 /// A frame of events that is not acknowledged yet.
@@ -29,24 +29,24 @@ pub(crate) struct InFlight {
     pub(crate) number: u64,
     pub(crate) bytes: usize,
     pub(crate) sent_ms: u64,
-    /// The last place of each record.
+    /// The chain and last sequence number of each record, by scope.
     pub(crate) heads: Vec<(Scope, Places)>,
 }
 
-/// The events that a peer still gets.
+/// Events that are queued for a peer or in flight to it.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    /// The scopes to send, the most urgent first.
+    /// Scopes to send, in priority order.
     pending: BTreeMap<Scope, Cursor>,
-    /// Hub to hub: scopes that wait until announcements are due, as another hub may be sending them.
+    /// Between hubs: scopes delayed until the next announcement, because another hub may be sending them.
     held_back: BTreeMap<Scope, Cursor>,
-    /// Hub to hub: scopes of which configuration was left to a third hub to deliver.
+    /// Between hubs: scopes with configuration events that were skipped so that a third hub delivers them.
     pub(crate) left_to_others: BTreeSet<Scope>,
-    /// The log position of the last watermark that the peer was given.
+    /// Log position of the last watermark sent to the peer.
     watermark: u64,
-    /// Whether some scope may still be queued from before that position.
+    /// Whether a scope may still be queued from before the position `watermark`.
     has_overdue: bool,
-    /// Whether the next read goes to such a scope.
+    /// Whether the next read serves a scope that is queued from before the position `watermark`.
     is_overdue_turn: bool,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
@@ -58,7 +58,8 @@ impl Queue {
         &self.pending
     }
 
-    /// Has a scope sent from a place in the log. An earlier place wins, also one that was held back.
+    /// Queues `scope` for sending from log position `after`. An earlier cursor, including a delayed one, takes
+    /// precedence.
     pub(crate) fn send_from(&mut self, scope: &Scope, after: u64, all_until: u64) {
         if let Some(cursor) = self.held_back.remove(scope) {
             self.pending.insert(scope.clone(), cursor);
@@ -96,7 +97,7 @@ impl Queue {
         self.pending.keys().chain(self.held_back.keys()).any(Watermark::tracks_scope)
     }
 
-    /// Notes how far a scope was read: up to a place, or to the end of the log.
+    /// Moves a scope's cursor to `after`, or dequeues the scope if `None` signals the end of the log.
     pub(crate) fn advance(&mut self, scope: &Scope, after: Option<u64>) {
         match (after, self.pending.get_mut(scope)) {
             (Some(after), Some(cursor)) => cursor.after = after,
@@ -105,23 +106,23 @@ impl Queue {
         }
     }
 
-    /// Sends no more of a scope, unless it was held back.
+    /// Dequeues a scope. A delayed cursor for it stays.
     pub(crate) fn stop(&mut self, scope: &Scope) {
         self.pending.remove(scope);
         if self.pending.is_empty() {
-            // An empty tree keeps its root, and most sessions are idle.
+            // Free the root node that an empty `BTreeMap` keeps, because most sessions are idle.
             self.pending = BTreeMap::new();
         }
     }
 
-    /// Holds a scope back until [`Queue::release`].
+    /// Delays a queued scope until [`SendQueue::release`].
     pub(crate) fn hold_back(&mut self, scope: &Scope) {
         if let Some(cursor) = self.pending.remove(scope) {
             self.held_back.insert(scope.clone(), cursor);
         }
     }
 
-    /// Has all scopes sent that were held back. Returns false if there were none.
+    /// Queues all delayed scopes again. Returns false if there were none.
     pub(crate) fn release(&mut self) -> bool {
         let is_any = !self.held_back.is_empty();
         self.pending.append(&mut self.held_back);
@@ -129,7 +130,7 @@ impl Queue {
         is_any
     }
 
-    /// Sends nothing of a scope any more.
+    /// Dequeues a scope, including a delayed cursor for it.
     pub(crate) fn forget(&mut self, scope: &Scope) {
         self.pending.remove(scope);
         self.held_back.remove(scope);
@@ -146,13 +147,13 @@ impl Queue {
         self.in_flight_bytes
     }
 
-    /// Notes that a frame was sent.
+    /// Records a sent frame as in flight.
     pub(crate) fn sent(&mut self, frame: InFlight) {
         self.in_flight_bytes += frame.bytes;
         self.in_flight.push_back(frame);
     }
 
-    /// Gives the frames up to a number, which the peer has acknowledged.
+    /// Removes and returns the in-flight frames up to the acknowledged number `through`.
     pub(crate) fn acknowledged(&mut self, through: u64) -> Vec<InFlight> {
         let count = self.in_flight.iter().take_while(|frame| frame.number <= through).count();
         let frames: Vec<InFlight> = self.in_flight.drain(..count).collect();
@@ -160,15 +161,15 @@ impl Queue {
         frames
     }
 
-    /// Tells whether a frame in flight carries an event.
+    /// Returns whether a frame in flight carries the event.
     pub(crate) fn carries(&self, place: &EventPlace) -> bool {
         let heads = self.in_flight.iter().flat_map(|frame| &frame.heads);
         let mut heads = heads.filter(|(scope, _)| *scope == place.scope).flat_map(|(_, heads)| heads.iter());
         heads.any(|(chain, last)| *chain == place.chain && *last >= place.seq)
     }
 
-    /// Follows the end of a site. The peer will acknowledge what is on its way of the scope, and that says nothing
-    /// then.
+    /// Handles a site's decommissioning by removing its scope from the in-flight frames, so that their acknowledgement
+    /// is not counted for the next era.
     pub(crate) fn forget_past(&mut self, scope: &Scope) {
         self.in_flight.iter_mut().for_each(|frame| frame.heads.retain(|(of, _)| of != scope));
     }

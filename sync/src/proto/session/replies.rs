@@ -1,4 +1,5 @@
-//! What this node owes a peer: acknowledgements and vectors after the next commit, and short answers at once.
+//! Responses that this node has yet to send: acknowledgements and version vectors after the next commit, and `Covers`
+//! immediately.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +8,21 @@ use driftless_core::name::Scope;
 use crate::proto::frame::{Ask, INCOMPLETE_MAX};
 use crate::proto::reason::Violation;
 
-/// What this node owes a peer.
+/// Responses that this node has yet to send to a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
-    /// Scopes of which this node holds all that the peer holds. The peer hears so with the answer to its frame.
+    /// Scopes in which this node stores everything that the peer does, for the next `Covers` frame.
     covered: Vec<Scope>,
-    /// The last frame of events that this node took and has not acknowledged.
+    /// Number of the last event frame received and not yet acknowledged.
     taken: Option<u64>,
-    /// Frames of which this node left something out.
+    /// Numbers of the frames from which this node skipped events.
     incomplete: Vec<u64>,
-    /// The scopes of which this node sends its vector after the next commit, with what it asks in return.
+    /// Scopes whose version vector is sent after the next commit, each with the response that it requests.
     vectors: BTreeMap<Scope, Ask>,
 }
 
 impl Replies {
-    /// Has the peer hear that this node holds all of a scope that the peer holds.
+    /// Queues `scope` for the next `Covers` frame.
     pub(crate) fn cover(&mut self, scope: Scope) {
         self.covered.push(scope);
     }
@@ -30,12 +31,12 @@ impl Replies {
         std::mem::take(&mut self.covered)
     }
 
-    /// Notes that this node took a frame of events.
+    /// Records a received event frame for the next acknowledgement.
     pub(crate) fn take(&mut self, number: u64) {
         self.taken = Some(number);
     }
 
-    /// Notes that this node left something out of a frame.
+    /// Records that events of frame `number` were skipped.
     pub(crate) fn leave_out(&mut self, number: u64) -> Result<(), Violation> {
         if self.incomplete.len() == INCOMPLETE_MAX {
             return Err(Violation::Limit { what: "incomplete frames", max: INCOMPLETE_MAX });
@@ -44,18 +45,18 @@ impl Replies {
         Ok(())
     }
 
-    /// Gives the last frame to acknowledge, and the incomplete ones.
+    /// Takes the pending acknowledgement: the last frame's number, and the numbers of the incomplete frames.
     pub(crate) fn acknowledge(&mut self) -> Option<(u64, Vec<u64>)> {
         let incomplete = std::mem::take(&mut self.incomplete);
         Some((self.taken.take()?, incomplete))
     }
 
-    /// Has the peer hear after the next commit what this node holds of a scope.
+    /// Queues this node's version vector of `scope` for sending after the next commit.
     pub(crate) fn tell(&mut self, scope: Scope) {
         self.vectors.entry(scope).or_insert(Ask::Nothing);
     }
 
-    /// Has the peer start a scope again after the next commit.
+    /// Queues a request, sent after the next commit, that the peer retransmit `scope`.
     pub(crate) fn ask_again(&mut self, scope: Scope) {
         self.vectors.insert(scope, Ask::Restart);
     }

@@ -1,4 +1,4 @@
-//! What a node notes of each scope in a session, and who speaks next about it.
+//! Per-scope state of a session: what each side is known to store, and which side must send its version vector next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,91 +14,91 @@ use crate::proto::frame::ScopeTag;
 use crate::proto::reason::Violation;
 use crate::proto::reconciliation::summary::tag;
 
-/// Most times in a row that a node asks for a scope again without any progress.
+/// Maximum number of consecutive retransmission requests for a scope that bring no new events.
 const FRUITLESS_RESTARTS_MAX: u32 = 8;
-/// Most chains of which a session remembers that this node refused something.
+/// Maximum number of refused chains that a session tracks.
 const REFUSED_MAX: usize = 1_024;
 
-/// How far a node has come with comparing one scope with its peer. A scope is at one stage at a time.
+/// Stage of the comparison of one scope with the peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// Neither side has to speak: this node knows of no difference that the two still have to compare.
+    /// No known difference remains to be compared.
     #[default]
     Settled,
-    /// This node speaks next: the scope differs, and waits for its turn.
+    /// The scope differs, and is queued until this node requests the peer's version vector.
     Waiting,
-    /// The peer speaks next: this node asked for its vector.
+    /// This node has requested the peer's version vector.
     Asked,
-    /// The peer speaks next, unasked: it found the difference, or holds more. It knows the scope by this tag.
+    /// The peer will send its version vector unprompted, because it found the difference or has more events. It
+    /// identifies the scope by this tag.
     Expected(ScopeTag),
-    /// This node no longer wants the scope, and ignores what the peer still sends of it.
+    /// This node removed the scope from its interest, and ignores frames for it that are still in flight.
     Left,
 }
 
 impl Stage {
-    /// Tells whether the scope is known to differ and the peer's vector has not come.
+    /// Returns whether the scope is known to differ and the peer's version vector has not arrived.
     pub(crate) fn is_comparing(self) -> bool {
         matches!(self, Self::Waiting | Self::Asked | Self::Expected(_))
     }
 }
 
-/// What a peer holds of a scope. Peers that hold the same share their vectors.
+/// The events of one scope that a peer is known to store. Peers in the same state share the allocation of their
+/// vectors.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Known {
-    /// The peer said that it durably holds so much.
+    /// Events that the peer has reported as durable.
     pub(crate) acked: Arc<Vector>,
-    /// The same, with what it sent and what this node sent to it. This node does not send that again.
+    /// `acked` plus the events sent in either direction, none of which need to be sent again.
     pub(crate) held: Arc<Vector>,
 }
 
-/// What a node notes of one scope in a session.
+/// A session's state for one scope.
 #[derive(Debug, Default)]
 pub(crate) struct ScopeSync {
     stage: Stage,
-    /// This node announced the scope, so the peer may ask once for the rest at no cost.
+    /// Whether this node announced the scope, which entitles the peer to one fetch outside its log scan budget.
     offered: bool,
-    /// The peer holds so much. Without a vector here it holds what this node does, unless the two still
-    /// compare.
+    /// What the peer stores. `None` means the same as this node, unless the scope is still being compared.
     known: Option<Known>,
-    /// The peer, a hub, knows that this node holds so much. This node announced, sent or acknowledged it.
+    /// The events that the peer hub knows this node to store, because this node announced, sent or acknowledged them.
     shown: Option<Arc<Vector>>,
-    /// This node told the peer this vector in short, and the peer has not answered for the scope.
+    /// The version vector whose summary this node sent, while the peer has not responded for the scope.
     said: Option<Arc<Vector>>,
-    /// This node sent the peer this vector in full, and the peer has not answered.
+    /// The version vector that this node sent in full, while the peer has not responded.
     told: Option<Arc<Vector>>,
     restart: Restart,
 }
 
-/// This node's demands that the peer starts a scope again.
+/// Tracks whether this node's requests to retransmit a scope make progress.
 #[derive(Debug, Clone, Copy, Default)]
 struct Restart {
-    /// Events that this node held when it last demanded it.
+    /// Number of events that this node stored at its last request.
     events: u64,
-    /// How often in a row nothing came of it.
+    /// Number of consecutive requests that brought no new events.
     fruitless: u32,
 }
 
-/// What a node notes of all scopes in a session. Two hubs note nothing of a scope that both held alike and that never
-/// changed.
+/// A session's state for all scopes. Between two hubs, a scope that was equal and has not changed since has no entry.
 #[derive(Debug, Default)]
 pub(crate) struct Scopes {
     noted: BTreeMap<Scope, ScopeSync>,
-    /// The scopes that differ: by stage, and then in the order of their turns.
+    /// Scopes that are being compared, ordered by stage and then by priority.
     differing: BTreeSet<(Stage, Scope)>,
-    /// Scopes that this node demanded again. The peer has not started them yet.
+    /// Scopes whose retransmission this node has requested and the peer has not started yet.
     awaited: BTreeSet<Scope>,
-    /// Chains of which the peer knows that this node refuses them.
+    /// Chains that this node refuses, and has reported to the peer as refused.
     refused: BTreeSet<(Scope, ChainId)>,
 }
 
-/// Notes.
+/// Entries.
 impl Scopes {
-    /// Gives the notes on a scope, to add to them.
+    /// Returns the state of a scope, creating it if necessary.
     fn note(&mut self, scope: &Scope) -> &mut ScopeSync {
         self.noted.entry(scope.clone()).or_default()
     }
 
-    /// Lists every vector that this node keeps for the peer.
+    /// Lists every version vector that this node keeps for the peer.
     pub(crate) fn vectors(&self) -> impl Iterator<Item = &Arc<Vector>> {
         self.noted.values().flat_map(|noted| {
             let known = noted.known.iter().flat_map(|known| [&known.acked, &known.held]);
@@ -106,7 +106,7 @@ impl Scopes {
         })
     }
 
-    /// Lists the scopes of which this node has noted what one side knows the other to hold.
+    /// Lists the scopes that have a vector of what the peer stores, or of what was advertised to it.
     pub(crate) fn with_vector(&self) -> impl Iterator<Item = &Scope> {
         let noted = self.noted.iter().filter(|(_, noted)| noted.known.is_some() || noted.shown.is_some());
         noted.map(|(scope, _)| scope)
@@ -116,7 +116,7 @@ impl Scopes {
         self.noted.len()
     }
 
-    /// Drops everything about a scope that one side no longer wants.
+    /// Drops all state of a scope that one side no longer wants.
     pub(crate) fn forget(&mut self, scope: &Scope) {
         if let Some(noted) = self.noted.remove(scope) {
             self.differing.remove(&(noted.stage, scope.clone()));
@@ -125,14 +125,14 @@ impl Scopes {
         self.refused.retain(|(refused, _)| refused != scope);
     }
 
-    /// Takes up a scope that this node may have left before.
+    /// Clears the `Left` stage of a scope that this node adds to its interest again.
     pub(crate) fn take_up(&mut self, scope: &Scope) {
         if self.stage(scope) == Stage::Left {
             self.noted.remove(scope);
         }
     }
 
-    /// Follows the end of a site: what the peer held of a scope before counts no more.
+    /// Handles a site's decommissioning by removing the chains of its past era from the scope's vectors.
     pub(crate) fn forget_past(&mut self, scope: &Scope, replica: &Replica) {
         let Some(noted) = self.noted.get_mut(scope) else { return };
         let left = |vector: &Vector| -> Arc<Vector> {
@@ -147,9 +147,10 @@ impl Scopes {
     }
 }
 
-/// Stages. Only functions here write `differing`, which has an entry for each scope that is compared.
+/// Comparison stages. These functions keep `differing` consistent, with one entry for each scope that is being
+/// compared.
 impl Scopes {
-    /// Tells at which stage a scope is.
+    /// Returns the comparison stage of a scope.
     pub(crate) fn stage(&self, scope: &Scope) -> Stage {
         self.noted.get(scope).map(|noted| noted.stage).unwrap_or_default()
     }
@@ -165,25 +166,25 @@ impl Scopes {
         }
     }
 
-    /// Lists the scopes that differ.
+    /// Returns the scopes that are being compared, with their stages.
     pub(crate) fn differing(&self) -> &BTreeSet<(Stage, Scope)> {
         &self.differing
     }
 
-    /// Lists the scopes that differ and are at one stage, in the order of their turns.
+    /// Lists the scopes that are being compared and are at `stage`, in priority order.
     pub(crate) fn differing_at(&self, stage: Stage) -> impl Iterator<Item = &Scope> {
-        // The fleet's scope comes before all others.
+        // The fleet scope sorts before all others.
         let from = self.differing.range((stage, Scope::fleet())..);
         from.take_while(move |(at, _)| *at == stage).map(|(_, scope)| scope)
     }
 
-    /// Tells whether the peer speaks next about some scope.
+    /// Returns whether a version vector or a retransmission from the peer is outstanding for any scope.
     pub(crate) fn is_owed(&self) -> bool {
         self.differing.last().is_some_and(|(stage, _)| *stage != Stage::Waiting) || !self.awaited.is_empty()
     }
 
-    /// Gives the next scopes their turn and returns them. The caller asks the peer for their vectors, of
-    /// which it owes `asked_max` at most.
+    /// Moves waiting scopes to the `Requested` stage, up to a total of `asked_max` outstanding, and returns them. The
+    /// caller requests their version vectors.
     pub(crate) fn give_turns(&mut self, asked_max: usize) -> Vec<Scope> {
         let room = asked_max.saturating_sub(self.differing_at(Stage::Asked).count());
         let next: Vec<Scope> = self.differing_at(Stage::Waiting).take(room).cloned().collect();
@@ -191,9 +192,10 @@ impl Scopes {
         next
     }
 
-    /// Looks for a mistake of the peer, which sends its vector of a scope. If this node did not expect that,
-    /// the peer may have meant expected scopes with the same tag. Theirs will not come unasked, so they wait
-    /// for their turn.
+    /// Handles a possible tag collision when the peer sends its version vector of `scope`.
+    ///
+    /// If that vector was not expected, the peer may have confused the scope with expected scopes that have the same
+    /// tag. Their vectors will not come unprompted, so they are queued for a request.
     pub(crate) fn note_mistaken(&mut self, scope: &Scope) {
         let is_expected = |stage: Stage| matches!(stage, Stage::Expected(_));
         let expects_any = self.differing.last().is_some_and(|(stage, _)| is_expected(*stage));
@@ -205,37 +207,38 @@ impl Scopes {
     }
 }
 
-/// What this node told the peer.
+/// Summaries and version vectors that await the peer's response.
 impl Scopes {
-    /// Notes that this node told the peer in short what it holds of a scope.
+    /// Records that this node sent the peer a summary of `vector`.
     pub(crate) fn say(&mut self, scope: &Scope, vector: Arc<Vector>) {
         self.note(scope).said = Some(vector);
     }
 
-    /// Notes that this node sent the peer its vector of a scope and awaits an answer.
+    /// Records that this node sent the peer its version vector of `scope` and awaits a response.
     pub(crate) fn tell(&mut self, scope: &Scope, vector: Arc<Vector>) {
         self.note(scope).told = Some(vector);
     }
 
-    /// Gives what this node told the peer in short.
+    /// Returns the version vector whose summary was sent to the peer and awaits a response.
     pub(crate) fn said(&self, scope: &Scope) -> Option<&Arc<Vector>> {
         self.noted.get(scope)?.said.as_ref()
     }
 
-    /// Expects no answer any more to what this node told in short of a scope.
+    /// Stops awaiting a response to the summary sent for `scope`.
     pub(crate) fn unsay(&mut self, scope: &Scope) {
         self.noted.get_mut(scope).into_iter().for_each(|noted| noted.said = None);
     }
 
-    /// Takes the peer's vector as an answer to this node's. Returns false if this node has sent none.
+    /// Treats the peer's version vector as the response to this node's. Returns false if none was outstanding.
     pub(crate) fn take_told(&mut self, scope: &Scope) -> bool {
         self.noted.get_mut(scope).is_some_and(|noted| noted.told.take().is_some())
     }
 
-    /// Takes the peer's word that it holds all that this node told it. Returns what that was.
+    /// Handles the peer's report that it stores everything that this node advertised for `scope`. Returns the
+    /// advertised version vector.
     pub(crate) fn take_answered(&mut self, scope: &Scope) -> Option<Arc<Vector>> {
         let noted = self.noted.get_mut(scope)?;
-        // What was told in short was held before what a vector told, if both were sent.
+        // If both were sent, the summary is older than the full vector, so it is answered first.
         noted.said.take().or_else(|| noted.told.take())
     }
 
@@ -244,47 +247,49 @@ impl Scopes {
         self.noted.get(scope).is_some_and(|noted| noted.said.is_some() || noted.told.is_some())
     }
 
-    /// Tells whether this node awaits an answer to anything that it told the peer.
+    /// Returns whether any sent summary or version vector awaits a response.
     #[cfg(test)]
     pub(crate) fn is_unanswered(&self) -> bool {
         self.noted.values().any(|noted| noted.said.is_some() || noted.told.is_some())
     }
 
-    /// Tells whether the peer may ask for the rest of a scope at no cost, and uses that up.
+    /// Consumes the peer's entitlement to one free fetch of an announced scope. Returns whether it had one.
     pub(crate) fn take_offer(&mut self, scope: &Scope) -> bool {
         self.noted.get_mut(scope).is_some_and(|noted| std::mem::take(&mut noted.offered))
     }
 }
 
-/// What another hub knows this node to hold.
+/// What a peer hub knows this node to store.
 impl Scopes {
-    /// Lists the scopes of which this node has noted that.
+    /// Lists the scopes that have a version vector of what was advertised to the peer hub.
     pub(crate) fn shown(&self) -> Vec<Scope> {
         let shown = self.noted.iter().filter(|(_, noted)| noted.shown.is_some());
         shown.map(|(scope, _)| scope.clone()).collect()
     }
 
-    /// Notes how much of a scope the hub knows this node to hold.
+    /// Sets the version vector that the peer hub knows this node to store.
     pub(crate) fn show(&mut self, scope: &Scope, vector: Arc<Vector>) {
         self.note(scope).shown = Some(vector);
     }
 
-    /// Does the same if this node has noted nothing of that before.
+    /// Sets the version vector that the peer hub knows this node to store, unless one is already recorded.
     pub(crate) fn show_first(&mut self, scope: &Scope, vector: &Arc<Vector>) {
         self.note(scope).shown.get_or_insert_with(|| vector.clone());
     }
 
-    /// Gives what the hub does not know yet of `own`. The caller announces it, so the hub may ask for the rest.
+    /// Returns the heads of `own` that were not yet advertised to the peer hub, and marks them as advertised. The
+    /// caller announces them, which entitles the hub to a fetch.
     pub(crate) fn news(&mut self, scope: &Scope, own: &Arc<Vector>) -> Vector {
         let noted = self.note(scope);
         let before = noted.shown.replace(own.clone()).unwrap_or_default();
         let news: Vector = own.iter().filter(|(chain, head)| !before.covers(chain, head.seq)).collect();
         noted.offered |= !news.is_empty();
-        // A hub ignores heads that do not show the era of a site that was opened again.
+        // A hub ignores heads that do not show the current era of a recreated site, so send the whole vector in that
+        // case.
         if !news.is_empty() && era(scope, &news) < era(scope, own) { Vector::clone(own) } else { news }
     }
 
-    /// Notes that the hub knows this node to hold an event.
+    /// Records that the peer hub knows this node to store an event.
     fn note_shown(&mut self, scope: &Scope, chain: ChainId, seq: u64) {
         if let Some(shown) = self.noted.get_mut(scope).and_then(|noted| noted.shown.as_mut()) {
             advance(shown, chain, seq);
@@ -292,28 +297,29 @@ impl Scopes {
     }
 }
 
-/// What the peer holds.
+/// What the peer stores.
 impl Scopes {
-    /// Tells what the peer holds of a scope, if this node has noted it.
+    /// Returns what the peer is known to store of `scope`, if that was recorded.
     pub(crate) fn known_of(&self, scope: &Scope) -> Option<&Known> {
         self.noted.get(scope)?.known.as_ref()
     }
 
-    /// Lists what the peer holds of each scope of which this node has noted it.
+    /// Lists every scope for which the peer's version vectors are recorded.
     pub(crate) fn all_known(&self) -> impl Iterator<Item = (&Scope, &Known)> {
         self.noted.iter().filter_map(|(scope, noted)| Some((scope, noted.known.as_ref()?)))
     }
 
-    /// Gives what the peer holds of a scope. If the peer said nothing of it, both sides held the same when
-    /// they compared. `own` is what this node has held since.
+    /// Returns the peer's version vectors of `scope`, creating them if necessary. Without a record the scope was equal
+    /// when compared, so they start as `own`, this node's vector at that time. They start empty while the scope is
+    /// still being compared.
     pub(crate) fn known(&mut self, scope: &Scope, own: Option<&Arc<Vector>>) -> &mut Known {
         let equal = if self.stage(scope).is_comparing() { None } else { own };
         let equal = || equal.cloned().unwrap_or_default();
         self.note(scope).known.get_or_insert_with(|| Known { acked: equal(), held: equal() })
     }
 
-    /// Takes the peer's word of what it durably holds of a scope. Where that is as much as `own`, the two share a
-    /// vector.
+    /// Records the peer's reported durable version vector, which completes the scope's comparison. If it equals `own`,
+    /// the allocation is shared.
     pub(crate) fn settle(&mut self, scope: &Scope, vector: Arc<Vector>, own: &Arc<Vector>) {
         self.turn_to(scope, Stage::Settled);
         let noted = self.note(scope);
@@ -321,8 +327,8 @@ impl Scopes {
         noted.known.insert(Known { acked: vector.clone(), held: vector }).share(Some(own));
     }
 
-    /// Notes that the peer held a scope as this node did when it had `vector`. [`Scopes::known`] assumes
-    /// that anyway if this node has noted nothing of the scope since.
+    /// Records that the peer's state of `scope` was equal to `vector`, an earlier state of this node.
+    /// [`SessionScopes::known`] assumes that anyway if the scope has no entry.
     pub(crate) fn equal(&mut self, scope: &Scope, vector: &Arc<Vector>) {
         let Some(noted) = self.noted.get_mut(scope) else { return };
         if let Some(known) = &mut noted.known {
@@ -335,13 +341,13 @@ impl Scopes {
         }
     }
 
-    /// Notes that this node sent the peer an event. It will not send it again.
+    /// Records that an event was sent to the peer, so that it is not sent again.
     pub(crate) fn note_sent(&mut self, scope: &Scope, chain: ChainId, seq: u64) {
         advance(&mut self.known(scope, None).held, chain, seq);
         self.note_shown(scope, chain, seq);
     }
 
-    /// Notes that the peer sent an event, which it does only with what is durable there.
+    /// Records an event received from the peer, which only sends durable events.
     pub(crate) fn note_received(&mut self, scope: &Scope, chain: ChainId, seq: u64) {
         self.note_sent(scope, chain, seq);
         if let Some(known) = self.known_mut(scope) {
@@ -349,7 +355,7 @@ impl Scopes {
         }
     }
 
-    /// Notes that the peer durably holds some events. `own` is the vector to share if the peer holds as much.
+    /// Records that the peer has acknowledged these chain heads. If it has reached `own`, the allocation is shared.
     pub(crate) fn note_acked(&mut self, scope: &Scope, heads: &[(ChainId, u64)], own: Option<&Arc<Vector>>) {
         let Some(known) = self.known_mut(scope) else { return };
         heads.iter().for_each(|(chain, seq)| advance(&mut known.acked, *chain, *seq));
@@ -360,16 +366,17 @@ impl Scopes {
         self.noted.get_mut(scope)?.known.as_mut()
     }
 
-    /// Gives up the notes for what the peer holds, and the scopes that the two still compared.
+    /// Consumes the state, and returns the peer's version vectors and the scopes that were still being compared.
     pub(crate) fn into_known(self) -> (BTreeMap<Scope, Known>, Vec<Scope>) {
         let known = self.noted.into_iter().filter_map(|(scope, noted)| Some((scope, noted.known?)));
         (known.collect(), self.differing.into_iter().map(|(_, scope)| scope).collect())
     }
 }
 
-/// Asking again, and refusals.
+/// Retransmission requests and refused chains.
 impl Scopes {
-    /// Decides whether to ask for a scope again; `events` counts what this node holds of it.
+    /// Records a request to retransmit `scope`, of which this node stores `events` events. Returns false if one is
+    /// already outstanding, and a violation after too many without progress.
     pub(crate) fn ask_again(&mut self, scope: &Scope, events: u64) -> Result<bool, Violation> {
         if self.awaited.contains(scope) {
             return Ok(false);
@@ -384,17 +391,18 @@ impl Scopes {
         Ok(true)
     }
 
-    /// Notes that the peer starts a scope again, as this node demanded.
+    /// Records that the peer has started the requested retransmission of a scope.
     pub(crate) fn restarted(&mut self, scope: &Scope) {
         self.awaited.remove(scope);
     }
 
-    /// Tells whether the peer's word on a scope is still to come.
+    /// Returns whether the peer's version vector or retransmission of `scope` is still to come.
     pub(crate) fn is_busy(&self, scope: &Scope) -> bool {
         self.stage(scope).is_comparing() || self.awaited.contains(scope)
     }
 
-    /// Notes that this node refuses some chains of the peer. Returns whether the peer knew that of all of them.
+    /// Records that this node refuses these chains. Returns whether all of them were already recorded, and so known to
+    /// the peer.
     pub(crate) fn refuse(&mut self, chains: &BTreeSet<(Scope, ChainId)>) -> bool {
         let is_known = chains.is_subset(&self.refused);
         if !is_known && self.refused.len() < REFUSED_MAX {
@@ -408,9 +416,9 @@ impl Scopes {
         !self.refused.is_empty() && self.refused.contains(&(scope.clone(), chain))
     }
 
-    /// Tells whether the peer holds more of a scope than `own`, besides what this node refuses.
+    /// Returns whether the peer's vector `theirs` has events that `own` lacks, ignoring refused chains.
     pub(crate) fn has_more(&self, scope: &Scope, theirs: &Vector, own: &Vector) -> bool {
-        // That a chain parts is news also where it was refused.
+        // A fork is new information even in a refused chain.
         let is_refused =
             |chain, head: Head| head.fork_place().is_none() && self.refused.contains(&(scope.clone(), chain));
         let is_more =
@@ -420,7 +428,7 @@ impl Scopes {
 }
 
 impl Known {
-    /// Replaces vectors by equal ones that are shared.
+    /// Deduplicates memory by replacing vectors with equal shared ones.
     pub(crate) fn share(&mut self, own: Option<&Arc<Vector>>) {
         if let Some(own) = own {
             if same_places(&self.acked, own) {
@@ -436,14 +444,14 @@ impl Known {
     }
 }
 
-/// Adds an event, and all before it in its chain, to a vector that lacks it.
+/// Extends `vector` to include sequence number `seq` of `chain`, unless it already does.
 fn advance(vector: &mut Arc<Vector>, chain: ChainId, seq: u64) {
     if !vector.covers(&chain, seq) {
         Arc::make_mut(vector).advance(chain, Head { seq, id: EventId::default() });
     }
 }
 
-/// Tells whether two vectors cover the same places. The ids of some heads are not known.
+/// Returns whether two vectors have the same sequence numbers. Event ids are ignored, because some are unknown.
 fn same_places(a: &Arc<Vector>, b: &Arc<Vector>) -> bool {
     Arc::ptr_eq(a, b) || (a.len() == b.len() && a.missing_in(b) == 0 && b.missing_in(a) == 0)
 }

@@ -1,34 +1,36 @@
-//! What two hubs have told each other of their sites that are behind.
+//! Reports between two hubs about which of their sites are lagging.
 //!
-//! A hub's word is about what that hub held when it spoke. So the other hub also notes in which scopes it held more
-//! by then, and which scopes changed since. The word counts for a site only if none of these concerns the site.
+//! A report is relative to what the reporting hub stored when it sent it. So the receiver also tracks the scopes in
+//! which it was ahead of that hub, and those that have changed since. The report applies to a site only if none of
+//! these scopes affects the site.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use driftless_core::name::{Scope, ScopeKind};
 
-/// The sites of a hub that lack something, in order. `None` if they are too many to name.
+/// Sorted list of a hub's sites that lack some of its events. `None` if there are too many to list.
 pub(crate) type Behind = Option<Arc<[Scope]>>;
 
-/// What a hub knows about the sites that are connected to another hub.
+/// What a hub knows about the replication lag of the sites connected to another hub.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SiteLag {
-    /// `None` if the other hub names no sites, or the two hubs are still being compared.
+    /// The lagging sites. `None` if the other hub has too many to list, or the two hubs are still comparing scopes.
     behind: Option<BTreeSet<Scope>>,
-    /// Scopes of which the sites of the other hub may lack something, each as [`concerned`] gives it.
+    /// Scopes in which the other hub's sites may lack events despite its report, each mapped by [`audience_scope`].
     unconfirmed: BTreeSet<Scope>,
 }
 
 impl SiteLag {
-    /// Takes the word of a hub. `lacking` lists the scopes of which that hub lacks something that this one holds.
+    /// Creates the state from another hub's report. `lacking` lists the scopes in which that hub lacks events that this
+    /// one stores.
     pub(crate) fn new<'a>(behind: Option<Vec<Scope>>, lacking: impl Iterator<Item = &'a Scope>) -> Self {
         Self { behind: behind.map(BTreeSet::from_iter), unconfirmed: lacking.map(concerned).collect() }
     }
 
-    /// Tells whether a site that is connected to the other hub is known to hold all that this hub holds for it.
+    /// Returns whether a site connected to the other hub is known to store every event that this hub has for it.
     ///
-    /// This hub does not know which applications the site wants. So each one of its namespace counts.
+    /// This hub does not know which applications the site wants, so all those of its namespace count.
     pub fn is_synced(&self, site: &Scope) -> bool {
         let shared = [Scope::fleet(), Scope::profiles(site.namespace().unwrap_or_default())];
         self.behind.as_ref().is_some_and(|behind| !behind.contains(site))
@@ -36,21 +38,21 @@ impl SiteLag {
     }
 }
 
-/// The reports of one session between hubs, in both directions.
+/// Site lag reports of one session between hubs, in both directions.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
-    /// The last report of this hub.
+    /// The last report that this hub sent.
     pub(crate) sent: Option<Behind>,
-    /// This hub has sent a frame since that outdates it.
+    /// Whether this hub must send a new report, because a frame sent since has outdated the last one.
     pub(crate) is_owed: bool,
-    /// What follows from the last report of the peer.
+    /// The state derived from the peer's last report.
     pub(crate) heard: Option<Arc<SiteLag>>,
-    /// The peer has sent a frame since that outdates it. So another report will come.
+    /// Whether a new report is expected, because a frame from the peer has outdated its last one.
     pub(crate) is_coming: bool,
 }
 
 impl Reports {
-    /// Notes that the peer's last report says nothing about the present state of a scope.
+    /// Records that the peer's last report does not reflect the current state of `scope`.
     pub(crate) fn doubt(&mut self, scope: &Scope) {
         let Some(heard) = &mut self.heard else { return };
         let scope = concerned(scope);
@@ -60,8 +62,8 @@ impl Reports {
     }
 }
 
-/// Gives the scope that stands for all sites that a change of `scope` may concern: fleet, profiles or one site.
-/// A quota concerns no site, and stands for itself.
+/// Maps a scope to the one that represents all sites that its changes may affect: the fleet, a namespace's profiles or
+/// one site. A quota scope affects no site and maps to itself.
 fn concerned(scope: &Scope) -> Scope {
     match scope.kind() {
         ScopeKind::Fleet | ScopeKind::Profiles { .. } | ScopeKind::Site { .. } | ScopeKind::Quotas { .. } => {

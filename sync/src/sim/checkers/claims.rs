@@ -1,6 +1,6 @@
-//! Checks what nodes say about others, by a look at the disks of these others.
+//! Checks what nodes report about their peers against the peers' actual disks.
 //!
-//! A node cannot know that its peer has lost a disk, or is a copy. So claims about such peers are not checked.
+//! A node cannot know that its peer has lost a disk or is a clone, so reports about such peers are not checked.
 
 use driftless_core::event::version_vector::Vector;
 use driftless_core::name::Scope;
@@ -10,10 +10,10 @@ use crate::sim::report::Broken;
 use crate::sim::work::Release;
 use crate::sim::world::World;
 
-/// Checks that a peer durably holds what a node says that it has acknowledged.
+/// Checks that each peer durably stores the events that a node records as acknowledged by it.
 pub(crate) fn acknowledgements(world: &World) -> Result<(), Broken> {
     for (id, _, running) in world.running() {
-        // Two hubs take a scope for equal until they have found what differs.
+        // Two hubs assume that a scope is equal until set reconciliation finishes.
         for session in running
             .engine
             .sessions
@@ -35,7 +35,7 @@ pub(crate) fn acknowledgements(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Checks that a site of another hub holds what this hub holds for it, if this hub calls it synced.
+/// Checks that a site which a hub reports as synced through another hub stores all of this hub's events for it.
 pub(crate) fn synced_sites(world: &World) -> Result<(), Broken> {
     let hubs = || world.nodes.iter().filter(|node| node.kind.is_hub());
     if hubs().any(|hub| hub.forgot > 0) || hubs().count() > world.scenario.hubs {
@@ -55,7 +55,7 @@ pub(crate) fn synced_sites(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Checks that in a fleet at rest every hub calls the sites of every other hub synced.
+/// Checks that in an idle fleet every hub reports the sites of every other hub as synced.
 pub(crate) fn all_sites_synced(world: &World) -> Result<(), Broken> {
     match said_of_sites(world).into_iter().find(|(_, _, is_synced)| *is_synced != Some(true)) {
         None => Ok(()),
@@ -65,7 +65,7 @@ pub(crate) fn all_sites_synced(world: &World) -> Result<(), Broken> {
     }
 }
 
-/// Lists what each hub says of each site that is connected to another hub.
+/// Lists, for each hub and each site connected to another hub, whether the hub reports the site as synced.
 fn said_of_sites(world: &World) -> Vec<(NodeId, Scope, Option<bool>)> {
     let mut said = vec![];
     for (id, _, running) in
@@ -90,7 +90,7 @@ fn peer_of(world: &World, node: NodeId, session: crate::proto::SessionId) -> Opt
     Some((peer, &world.nodes[peer]))
 }
 
-/// Returns whether a node has held on to all that it ever held of a scope.
+/// Returns whether a node still stores every event of `scope` that it ever stored.
 fn is_steady(world: &World, node: &Node, scope: &Scope) -> bool {
     node.forgot == 0
         && !node.is_off
@@ -98,7 +98,8 @@ fn is_steady(world: &World, node: &Node, scope: &Scope) -> bool {
         && !world.churn.closed.contains(scope)
 }
 
-/// Chains that sites prune do not count. A node acknowledges a gap while it still waits for the checkpoint that proves it.
+/// Returns whether a node lacks events of the version vector `claimed`. Chains that sites prune are ignored, because a
+/// node acknowledges a gap while it still waits for the checkpoint that proves it.
 fn lacks(node: &Node, scope: &Scope, claimed: &Vector) -> bool {
     let mut kept =
         claimed.iter().filter(|(chain, _)| !chain.is_closing() && chain.boot.started_ms().is_none());

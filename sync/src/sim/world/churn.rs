@@ -1,4 +1,4 @@
-//! Carries out a [`Churn`]: plans its steps, and ends it. Each kind has a module of its own.
+//! Executes a [`Churn`]: schedules its steps and ends it. Each kind has its own module.
 
 pub(crate) mod interest;
 mod machines;
@@ -30,16 +30,16 @@ pub(crate) enum Step {
     Write,
     /// The last hub joins.
     LateHub,
-    /// A node takes up the present interest of its site.
+    /// A node adopts the current interest of its site.
     Follow {
         node: NodeId,
         run: u64,
     },
-    /// A machine is switched off for good.
+    /// A machine is switched off permanently.
     Retire {
         node: NodeId,
     },
-    /// The authority repeats the decisions that its hub has lost.
+    /// The authority rewrites the membership decisions that its hub has lost.
     Insist,
 }
 
@@ -58,7 +58,7 @@ const RECURRING: [Step; 9] = [
 /// Interval between two writes that only some nodes want or understand.
 const WRITE_EVERY_MS: u64 = 400;
 
-/// What has changed in the fleet.
+/// The churn plan of a run, and the changes that it has made to the fleet so far.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) plan: Churn,
@@ -66,7 +66,7 @@ pub(crate) struct State {
     wanted: BTreeMap<Scope, BTreeSet<Scope>>,
     /// The authority's decisions about members, in order.
     decisions: Vec<members::Decision>,
-    /// Whether the authority looks at its decisions again and again.
+    /// Whether the periodic check for lost membership decisions is scheduled.
     insists: bool,
     /// Machines that will be switched off.
     leaving: BTreeSet<NodeId>,
@@ -125,7 +125,7 @@ fn later(world: &mut World, ms: std::ops::Range<u64>, step: Step) {
     world.schedule(at, Happening::Churn(step));
 }
 
-/// Takes one step, and plans the next one of its kind.
+/// Executes one step, and schedules the next one of its kind.
 pub(crate) fn take(world: &mut World, step: Step) -> Result<(), Broken> {
     match step {
         Step::Follow { node, run } => interest::follow(world, node, run)?,

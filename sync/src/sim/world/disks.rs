@@ -1,8 +1,8 @@
-//! Failing disks, and their effect on nodes.
+//! Simulated disk failures, and their effect on nodes.
 //!
-//! A node ends when its store fails, as a daemon does. Its supervisor restarts it, which fails while the disk
-//! does. Damage does not end a node. A node continues without a damaged record, and gets the lost events back
-//! from its peers.
+//! A node exits when its store fails, as a daemon does. Its supervisor restarts it, which fails for as long as the disk
+//! does. Corruption does not stop a node: it continues without the damaged record, and fetches the lost events from its
+//! peers.
 
 use driftless_core::name::Scope;
 use driftless_core::replica::{OpenError, SCRUB_STEP_BYTES};
@@ -16,10 +16,10 @@ use crate::sim::report::Broken;
 const UPKEEP_EVERY_MS: u64 = 4_000;
 /// Maintenance steps between two requests to peers for missing events.
 const BEATS_PER_ASKING: u64 = 3;
-/// Minimum number of other running nodes that must hold a record's events before the record may be damaged.
+/// Minimum number of other running nodes that must store a record's events before the record may be damaged.
 const COPIES_MIN: usize = 2;
 
-/// Ends a node whose store failed, and plans its restart.
+/// Crashes a node whose store failed, and schedules its restart.
 pub(crate) fn fail(world: &mut World, node: NodeId, error: &StoreError) -> Result<(), Broken> {
     check(world, node, error)?;
     world.totals.note_fault("nodes that a disk ended");
@@ -39,7 +39,7 @@ pub(crate) fn fail_to_start(world: &mut World, node: NodeId, error: &OpenError) 
     Ok(())
 }
 
-/// Checks that the failure is one that this scenario simulates. Damage must never end a node.
+/// Checks that the failure is one that this scenario simulates. A corrupted record must never stop a node.
 fn check(world: &World, node: NodeId, error: &StoreError) -> Result<(), Broken> {
     let is_failure = matches!(error, StoreError::Io { .. } | StoreError::Poisoned);
     if is_failure && world.scenario.faults.disks.is_some() { Ok(()) } else { Err(broken(world, node, error)) }
@@ -59,7 +59,7 @@ pub(crate) fn fill(world: &mut World) {
     world.schedule(at, Happening::Room { node });
 }
 
-/// Damages a record, but only if other nodes also hold its events.
+/// Corrupts a record of a random node, but only if other nodes also store its events.
 pub(crate) fn rot(world: &mut World) {
     let Some(node) = world.any_running(|_| true) else { return };
     let number = world.random.bits();
@@ -89,8 +89,8 @@ pub(crate) fn keep_up_later(world: &mut World, node: NodeId, run: u64) {
     }
 }
 
-/// Maintains a node as daemons do: settles the log, reads a part of it back, and asks peers for missing
-/// events.
+/// Maintains a node as daemons do: flushes the shared log to segments, scrubs part of the store, and requests missing
+/// events from peers.
 pub(crate) fn keep_up(world: &mut World, node: NodeId, run: u64) -> Result<(), Broken> {
     let now = world.now;
     if world.nodes[node].run != run {
@@ -112,7 +112,7 @@ pub(crate) fn keep_up(world: &mut World, node: NodeId, run: u64) -> Result<(), B
     world.carry_out(node, outputs)
 }
 
-/// Gives up the lost events of a scope and all that depend on them, then restarts the node.
+/// Abandons the lost events of a scope and all that depend on them, then restarts the node.
 fn give_up(world: &mut World, node: NodeId, scope: &Scope) -> Result<(), Broken> {
     let Some(running) = &mut world.nodes[node].running else { return Ok(()) };
     if let Err(error) = running.replica.give_up(scope) {
@@ -131,7 +131,8 @@ pub(crate) fn end_failures(world: &World) {
     }
 }
 
-/// Checks that each node can read back everything that it claims to hold, and that nodes agree on it.
+/// Checks that each node can read back every event that it claims to store, and that nodes with equal digests store the
+/// same events.
 pub(crate) fn whole(world: &mut World) -> Result<(), Broken> {
     let elapsed_ms = world.elapsed_ms();
     let failed = |detail: String| Err(Broken::new(elapsed_ms, "whole", detail));
@@ -140,7 +141,7 @@ pub(crate) fn whole(world: &mut World) -> Result<(), Broken> {
     }
     for (id, _, running) in world.running() {
         if let Some((scope, faults)) = running.replica.faults().next() {
-            return failed(format!("node {id} lacks {} stretches of {scope}", faults.len()));
+            return failed(format!("node {id} lacks {} ranges of {scope}", faults.len()));
         }
     }
     let mut held = std::collections::BTreeMap::new();
@@ -153,11 +154,11 @@ pub(crate) fn whole(world: &mut World) -> Result<(), Broken> {
                 Err(error) => return failed(format!("node {id} cannot read {scope} back: {error}")),
             };
             if found.missing > 0 {
-                return failed(format!("node {id} lacks {} places of {scope}", found.missing));
+                return failed(format!("node {id} lacks {} events of {scope}", found.missing));
             }
             let first = held.entry((scope.clone(), found.digest)).or_insert(found.held);
             if *first != found.held {
-                return failed(format!("node {id} holds something else of {scope} than it says"));
+                return failed(format!("the events of {scope} at node {id} do not match its digest"));
             }
         }
     }

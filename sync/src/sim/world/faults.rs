@@ -1,4 +1,4 @@
-//! Simulated faults, and their end.
+//! Injects simulated faults, and ends them before the fleet must converge.
 
 use std::collections::BTreeSet;
 
@@ -149,7 +149,7 @@ fn roll_back(world: &mut World) {
     replace_disk(world, node, held, image);
 }
 
-/// Restarts a node from another disk, which holds `held`.
+/// Restarts a node from another disk, whose version vectors are `held`.
 pub(crate) fn replace_disk(world: &mut World, node: NodeId, held: Held, disk: FaultyStore) {
     exempt_lost(world, node, &held);
     world.crash(node, DOWN_MS);
@@ -158,9 +158,9 @@ pub(crate) fn replace_disk(world: &mut World, node: NodeId, held: Held, disk: Fa
     node.forgot += 1;
 }
 
-/// Excuses acknowledged writes that only the rolled-back disk held.
+/// Exempts from the durability check the acknowledged writes that only the rolled-back disk stored.
 ///
-/// A write that this disk did not hold either was lost earlier, and has no excuse.
+/// A write that this disk did not store either was lost earlier, and is not exempt.
 pub(crate) fn exempt_lost(world: &mut World, rolled_back: NodeId, image: &Held) {
     let mut acknowledged = std::mem::take(&mut world.acknowledged);
     for ((scope, chain), writes) in &mut acknowledged {

@@ -1,10 +1,10 @@
-//! An outage of all sites, and the load on the hubs when the sites return.
+//! An outage of all sites, and the load on the hubs when the sites reconnect.
 
 use super::{Happening, World};
 use crate::sim::report::{Broken, Cost, Returned};
 use crate::sim::scenario::Outage;
 
-/// The hubs' costs at the time when the sites started to return.
+/// The hubs' costs at the time when the sites started to reconnect after an outage.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Before {
     cost: Cost,
@@ -25,13 +25,13 @@ pub(crate) fn begin(world: &mut World, outage: Outage) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Records the hubs' costs so far, to measure the cost of the return.
+/// Records the hubs' costs so far, as the baseline for the cost of reconnection.
 pub(crate) fn sites_return(world: &mut World) {
     let returning = (world.nodes.len() - world.scenario.hubs) as u64;
     world.before_return = Some(Before { cost: hub_cost(world), returning });
 }
 
-/// Returns the hubs' costs since the sites started to return.
+/// Returns the hubs' costs since the sites started to reconnect.
 pub(crate) fn returned(world: &World) -> Option<Returned> {
     let before = world.before_return?;
     Some(Returned { edges: before.returning, cost: hub_cost(world).since(before.cost) })

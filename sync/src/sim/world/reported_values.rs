@@ -1,11 +1,11 @@
 //! Checks that hubs show the values that sites wrote and that were acknowledged.
 //!
-//! A version vector covers every event of a retired boot, even a lost one. Checkpoints in younger boots must
+//! A version vector covers every event of a fenced writer epoch, even a lost one, and checkpoints in later epochs must
 //! carry the values. This module therefore checks values instead of events.
 //!
-//! Each value that a site writes about itself has a number, in the order of all such writes. The last value
-//! of a writer in a document has seen the writer's earlier ones. Hubs must therefore show the last value of
-//! at least one writer, or a newer one.
+//! Each value that a site writes about itself has a number, in the order of all such writes. A writer's last value in a
+//! document causally follows its earlier ones. Hubs must therefore show the last value of at least one writer, or a
+//! newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +18,10 @@ use super::World;
 use crate::sim::node::NodeId;
 use crate::sim::report::Broken;
 
-/// A node between two times at which it forgets data. Each write has seen the writer's earlier ones.
+/// A node and its count of data losses. Between two losses, each of its writes causally follows its earlier ones.
 type Writer = (NodeId, u32);
 
-/// An acknowledged write.
+/// An acknowledged write of a numbered value.
 #[derive(Debug, Clone, Copy)]
 struct Told {
     number: u64,
@@ -43,7 +43,8 @@ impl Values {
         self.told.entry(document.clone()).or_default().entry(writer).or_default().push(told);
     }
 
-    /// Excuses the events of a chain that no node holds any more, because a disk was rolled back.
+    /// Exempts from the check the documents with events in `chain` after `kept`, which no node stores any more because
+    /// a disk was rolled back.
     pub(crate) fn forgive(&mut self, scope: &Scope, chain: &ChainId, kept: u64) {
         let is_lost = |told: &Told| told.chain == *chain && told.seq > kept;
         let of_scope = self.told.iter().filter(|(document, _)| document.scope() == *scope);
@@ -84,7 +85,8 @@ pub(crate) fn are_shown(world: &World) -> Result<usize, Broken> {
             let shown = view.and_then(|view| number_in(document, &view.resource));
             if shown.is_none_or(|shown| shown < least) {
                 let detail =
-                    format!("hub {hub} shows {shown:?} of {document}, whose site was told of {least}");
+                    format!("hub {hub} shows value {shown:?} of {document}, but {least} was acknowledged to its \
+                         site");
                 return Err(Broken::new(world.elapsed_ms(), "told values", detail));
             }
         }
@@ -92,8 +94,8 @@ pub(crate) fn are_shown(world: &World) -> Result<usize, Broken> {
     Ok(looked_at)
 }
 
-/// Returns the sites with a copied machine. A boot of an isolated copy may be retired before any node has
-/// seen its events.
+/// Returns the sites with a cloned machine. An isolated clone's writer epoch may be fenced before any node has received
+/// its events.
 fn copied_sites(world: &World) -> BTreeSet<Scope> {
     let mut keys: BTreeSet<Author> = BTreeSet::new();
     let copies = world.nodes.iter().filter(|node| !keys.insert(node.author()));

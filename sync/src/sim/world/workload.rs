@@ -82,7 +82,7 @@ fn region_name(region: usize) -> String {
     format!("region-{region}")
 }
 
-/// Returns the identity with a numbered key. Every start has its own boot.
+/// Returns the identity with key number `number`. Its writer epoch is a placeholder, which every start replaces.
 pub(crate) fn identity(number: usize) -> Config {
     let number = u16::try_from(number).expect("a simulated fleet has fewer than 65,536 nodes");
     Config { fleet: testing::fleet(), key: testing::key(number), boot: testing::boot(0) }
@@ -168,7 +168,7 @@ fn schedule(world: &mut World, kind: Kind) {
 
 /// Does one piece of work and plans the next one.
 pub(crate) fn work(world: &mut World, kind: Kind) -> Result<(), Broken> {
-    // A forgotten revocation must be repeated, however late.
+    // A revocation that the hub has lost must be repeated, even after the work phase.
     if !world.busy && !matches!(kind, Kind::Revocation) {
         return Ok(());
     }
@@ -268,7 +268,7 @@ fn machine(world: &mut World) -> Result<(), Broken> {
     world.write_followed(node, write, followed.then_some(Audience::Hubs)).map(|_| ())
 }
 
-/// Lets an operator change a profile that every site holds.
+/// Makes an operator change a profile that every site replicates.
 fn policy(world: &mut World, number: u64) -> Result<(), Broken> {
     let Some(hub) = world.any_running(|node| node.kind.is_hub()) else { return Ok(()) };
     let resource = json!({"spec": {
@@ -307,8 +307,8 @@ pub(crate) fn keep_short(world: &mut World, node: NodeId, document: &Document) -
     }
 }
 
-/// Retires old boots of a site's node, as edges do. The node must first hold all events that a hub holds of
-/// the site.
+/// Fences old writer epochs of a site's node, as edges do. The node must first store all of the site's events that a
+/// hub has.
 fn close_boots(world: &mut World, node: NodeId) -> Result<(), Broken> {
     let (Some(policy), Some(scope)) = (world.scenario.work.boots, world.nodes[node].kind.own_scope()) else {
         return Ok(());
@@ -359,8 +359,7 @@ fn may_be_refused(world: &World, node: NodeId) -> bool {
     !node.running.as_ref().is_some_and(is_allowed)
 }
 
-/// Signs a change with a site's key that only operators may make. The test passes it to a hub, which must
-/// refuse it.
+/// Uses a site's key to sign a change that only operators may make, and checks that a hub refuses it.
 fn overstep(world: &mut World) -> Result<(), Broken> {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(site) = site_of(world, node) else { return Ok(()) };
@@ -380,7 +379,7 @@ fn overstep(world: &mut World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Returns a record by a node's key that writes [`VOID_VALUE`] into a document, in a boot of its own.
+/// Returns a record signed with a node's key that writes [`VOID_VALUE`] into a document, in a new writer epoch.
 pub(crate) fn sign_void(world: &mut World, node: NodeId, document: Document, schema: u32) -> Vec<u8> {
     let boot = Boot::of_hub(world.random.bytes16());
     let time_ms = world.clock(node);

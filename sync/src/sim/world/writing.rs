@@ -12,7 +12,7 @@ use crate::sim::report::Broken;
 
 /// Duration of a commit.
 pub(super) const COMMIT_MS: std::ops::Range<u64> = 1..6;
-/// Most sites of a fleet in which every commit is checked for complete states.
+/// Maximum number of sites for which every commit is checked for complete states.
 const SITES_CHECKED_MAX: usize = 16;
 
 impl World {
@@ -45,7 +45,8 @@ impl World {
         self.feed(node, Input::Committed { changed: committed.scopes.into_iter().collect() })
     }
 
-    /// Checks what a node applies or offers now. Large fleets skip this, because it costs all scopes.
+    /// Checks that what a node applies or offers now is a merge of complete states. Large fleets skip this, because it
+    /// scans all scopes.
     pub(super) fn check_complete_state(&mut self, node: NodeId) -> Result<(), Broken> {
         if self.scenario.sites > SITES_CHECKED_MAX {
             return Ok(());
@@ -84,12 +85,12 @@ impl World {
         self.acknowledged.insert((scope, chain), Acknowledged { node, at_ms, document, event, seq, writes });
     }
 
-    /// Writes to a node as a person or program would. Returns false if the node refuses the write or is down.
+    /// Writes to a node as a client would. Returns false if the node refuses the write or is down.
     pub(crate) fn write(&mut self, node: NodeId, write: Write) -> Result<bool, Broken> {
         self.write_followed(node, write, None)
     }
 
-    /// Writes to a node, and follows the change to its audience.
+    /// Writes to a node, and measures the change's propagation to the audience `follow`, if any.
     pub(crate) fn write_followed(
         &mut self,
         node: NodeId,

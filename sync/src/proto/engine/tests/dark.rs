@@ -1,4 +1,4 @@
-//! Nodes that come back from a long time in the dark.
+//! Tests of nodes that reconnect after a long time offline.
 
 mod catching_up;
 
@@ -12,7 +12,7 @@ use driftless_core::store::MemoryStore;
 use super::*;
 
 const SITE: &str = "sites/acme/store-1";
-/// Changes by operators while the site is in the dark, and what the site writes in that time.
+/// Number of operator changes while the site is offline. `UNSENT` is the number of the site's own writes in that time.
 const CHANGES: u64 = 10_000;
 const UNSENT: u64 = 500;
 const PROFILES: u64 = 100;
@@ -24,7 +24,7 @@ fn document(kind: Kind, name: &str) -> Document {
     Document::new(kind, "acme", name).unwrap()
 }
 
-/// What operators change over time, in turns.
+/// Returns the kind and name of the document that operator change `number` writes, in round-robin order.
 fn subject(number: u64) -> (Kind, String) {
     match number % 4 {
         1 => (Kind::App, format!("app-{}", number / 4 % APPS)),
@@ -33,7 +33,7 @@ fn subject(number: u64) -> (Kind, String) {
     }
 }
 
-/// Those that operators delete in the end: every third.
+/// Lists the documents that operators finally delete: every third app and override.
 fn deleted() -> impl Iterator<Item = (Kind, String)> {
     let apps = (0..APPS).step_by(3).map(|number| (Kind::App, format!("app-{number}")));
     let overrides = (0..OVERRIDES).step_by(3).map(|number| (Kind::Override, format!("store-1.o{number}")));
@@ -47,7 +47,7 @@ fn delete(world: &mut Table, node: usize, kind: Kind, name: &str) {
     world.commit(node);
 }
 
-/// Everything that an edge of `store-1` may hold, whatever it runs.
+/// Returns an interest with every scope that an edge of `store-1` may store, whichever apps it runs.
 fn wide_interest() -> Interest {
     let catalog = (0..APPS).map(|number| format!("catalog/acme/app-{number}"));
     let own = ["fleet", "profiles/acme", SITE].map(str::to_owned);
@@ -59,13 +59,13 @@ struct Year {
     world: Table,
     hubs: [usize; 2],
     edge: usize,
-    /// The disk of the edge as it was when it had sent everything, a hundred changes before it was cut off.
+    /// Snapshot of the edge's disk, taken when it had sent everything, 100 writes before it went offline.
     image: MemoryStore,
     runs: u64,
 }
 
 impl Year {
-    /// A site that was in step, wrote on in the dark, and is about to come back.
+    /// Creates a fleet with a site that was in sync, kept writing while offline, and is about to reconnect.
     fn passed() -> Self {
         let mut world = Table::set();
         let hubs = [world.hub("hub-eu", HUB_EU, 1), world.hub("hub-us", HUB_US, 1)];
@@ -80,7 +80,7 @@ impl Year {
         machines(&mut world, edge, 0..MACHINES);
         world.run();
         let image = world.nodes[edge].replica.store().fork();
-        // What the image does not know of and hubs do.
+        // These writes reach the hubs but are not in the disk snapshot.
         machines(&mut world, edge, MACHINES..100);
         world.pass(1_000);
         world.disconnect(edge, hubs[0], "the link is down");
@@ -97,14 +97,14 @@ impl Year {
         Self { world, hubs, edge, image, runs: 1 }
     }
 
-    /// Starts the edge again from a disk.
+    /// Restarts the edge from `disk`.
     fn restart(&mut self, disk: MemoryStore) {
         self.runs += 1;
         let wanted = wide_interest();
         self.world.nodes[self.edge] = Seat::new(kind_of("store-1"), STORE_1, self.runs, disk, wanted);
     }
 
-    /// The events of machines that a node holds: each once, whatever way it came.
+    /// Returns the ids of the `Machine` events that a node stores. Each must occur once, by whichever path it arrived.
     fn of_machines(&self, node: usize) -> BTreeSet<EventId> {
         let replica = &self.world.nodes[node].replica;
         let mut ids = BTreeSet::new();
@@ -117,7 +117,8 @@ impl Year {
         ids
     }
 
-    /// Everybody holds the same, nothing deleted is back, and the site has what operators made of the rest.
+    /// Asserts that all nodes have converged, no deleted document has reappeared, and the site has the operators' other
+    /// changes.
     fn check(&mut self) {
         self.world.pass(10_000);
         let world = &self.world;
@@ -143,14 +144,14 @@ fn spec(resource: Option<serde_json::Value>) -> Option<serde_json::Value> {
     resource.map(|resource| resource["spec"].clone())
 }
 
-/// Changes of the site's machines, in turns; the values grow.
+/// Writes each of `values` to one of the site's machines, in round-robin order.
 fn machines(world: &mut Table, edge: usize, values: std::ops::Range<u64>) {
     for value in values {
         world.write(edge, Kind::Machine, &format!("store-1.m{}", value % MACHINES), value);
     }
 }
 
-/// What the machines of the site should show after all that it wrote.
+/// Asserts that every node shows the site's last write to each machine.
 fn newest_machines(year: &Year) {
     for node in year.hubs.into_iter().chain([year.edge]) {
         for value in 100 + UNSENT - MACHINES..100 + UNSENT {
@@ -189,13 +190,13 @@ fn a_site_that_crashes_again_and_again_while_it_comes_back_brings_its_writes_onc
         for _ in 0..frames {
             year.world.step();
         }
-        // What was under way to and from the edge is lost, and what was not durable.
+        // The crash loses the frames in flight to and from the edge, and all data that was not durable.
         let disk = year.world.nodes[year.edge].replica.store().fork();
         year.world.disconnect(year.edge, hub, "power lost");
         year.world.run();
         year.restart(disk);
     };
-    // Each crash comes one frame later, until one interrupts the upload. An early one follows.
+    // Each crash happens one frame later than the last, until one interrupts the upload. An early crash follows.
     for frames in 3..30 {
         crash_after(&mut year, frames);
         if year.of_machines(year.hubs[0]).len() > 100 {
@@ -222,7 +223,7 @@ fn a_site_with_a_rolled_back_disk_gets_its_events_back_and_every_conflict_is_lis
     let mut year = Year::passed();
     let image = year.image.fork();
     year.restart(image);
-    // It does not know that it wrote more, and goes on from there, in the dark.
+    // The edge is unaware of its writes after the snapshot, and keeps writing while offline.
     machines(&mut year.world, year.edge, 1_000..1_000 + MACHINES / 2);
     let before = year.of_machines(year.hubs[0]);
     assert_eq!(before.len(), 100, "the hubs hold what was sent before");
@@ -249,8 +250,8 @@ fn a_hub_offline_for_a_month_brings_its_writes_and_does_not_win_by_being_late() 
     }
     world.pass(1_000);
     world.disconnect(hubs[1], hubs[0], "partition");
-    // Of ten profiles the dark hub's operators wrote once and the others' often; of ten the other way round; of ten
-    // the others deleted what the dark hub's edited; and each side made some of its own.
+    // Ten profiles are written once at the offline hub and often at the other; ten the other way round; ten are edited
+    // at the offline hub and deleted at the other. Each side also creates profiles of its own.
     for number in 0..30_u64 {
         let name = format!("p{number}");
         let (dark, others) = match number {
@@ -282,7 +283,7 @@ fn a_hub_offline_for_a_month_brings_its_writes_and_does_not_win_by_being_late() 
         for number in 0..30 {
             let name = format!("p{number}");
             match number {
-                // More was written on what the others had seen: that is the later state, whenever it arrives.
+                // The side with more writes has the greater Lamport time, so it wins regardless of arrival order.
                 0..10 => assert!(world.shows(hub, all, &name, 202), "{name}"),
                 10..20 => assert!(world.shows(hub, all, &name, 102), "{name}"),
                 _ => {

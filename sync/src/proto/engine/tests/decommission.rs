@@ -1,4 +1,4 @@
-//! Stores that close for good, while some are connected, away, or in the dark.
+//! Tests of decommissioning a site while other nodes are connected, partitioned or offline.
 
 use driftless_core::name::Document;
 use driftless_core::replica::{ChangeRequest, Write};
@@ -16,7 +16,7 @@ struct Chain {
 }
 
 impl Chain {
-    /// Two hubs and a store that are in step. The first hub holds the authority's key.
+    /// Creates two hubs and a site, all in sync. The first hub has the authority's key.
     fn open() -> Self {
         let mut world = Table::set();
         let eu = world.hub("hub-eu", HUB_EU, 1);
@@ -39,7 +39,7 @@ impl Chain {
         self.world.run();
     }
 
-    /// Both hubs hold the record and nothing else of the store, know that of each other, and have nothing to say.
+    /// Asserts that both hubs store only the site's tombstone, know that of each other, and send nothing more.
     fn is_closed(&mut self) {
         let eu = self.eu;
         let us = self.us;
@@ -73,7 +73,7 @@ fn a_decommissioned_site_leaves_every_hub_and_its_nodes_hear_of_it() {
     assert!(chain.world.reason(till, eu).contains("the site was decommissioned"));
     assert!(chain.world.shows(till, Kind::Machine, "store-1.m1", 1), "its data stays on its own disk");
     chain.is_closed();
-    // Nor does another hub take it in.
+    // The other hub rejects the site's node too.
     chain.world.connect(till, us);
     assert!(chain.world.reason(till, us).contains("the site was decommissioned"));
     chain.is_closed();
@@ -88,7 +88,7 @@ fn a_hub_that_was_away_brings_nothing_back() {
     chain.world.disconnect(us, eu, "link lost");
     chain.world.disconnect(till, eu, "link lost");
     chain.close();
-    // Meanwhile the store talks to the hub that has not heard, and somebody works on it there.
+    // Meanwhile the site syncs with the hub that is unaware of the decommissioning, and an operator edits it there.
     chain.world.connect(till, us);
     chain.world.write(till, Kind::Machine, "store-1.m2", 1);
     chain.world.write(us, Kind::Override, "store-1.late", 1);
@@ -123,7 +123,7 @@ fn a_store_that_opens_again_reaches_hubs_that_had_not_heard_of_either() {
     assert!(chain.world.is_connected(till, eu) && chain.world.is_connected(us, eu));
 }
 
-/// The third hub has no link to the first. It hears of the store only by announcements.
+/// The third hub has no link to the first, so it learns of the site only through announcements.
 #[test]
 fn reports_of_a_store_that_opened_again_pass_through_a_hub() {
     let mut chain = Chain::open();

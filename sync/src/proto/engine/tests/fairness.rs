@@ -1,4 +1,4 @@
-//! What one peer does is no business of the others.
+//! Tests that a slow, stuck or hostile peer does not affect the sessions of other peers.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,25 @@ use super::star::{HUB, Sent, Star};
 use super::*;
 
 const EDGES: usize = 8;
-/// The edge that does not do what it should.
+/// Index of the misbehaving edge.
 const ODD: usize = 5;
 const FAST: u64 = 1_000_000;
 
-/// What the odd edge does.
+/// Behaviour of the misbehaving edge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Odd {
     Absent,
     Honest,
-    /// Takes frames and never acknowledges any.
+    /// Receives frames and never acknowledges them.
     Stuck,
-    /// Gets a hundred bytes a second.
+    /// Receives at 100 bytes per second.
     Slow,
-    /// Has everything sent again and again, sends rubbish, and comes back.
+    /// Requests retransmission repeatedly, sends invalid frames, and reconnects.
     Hostile,
 }
 
-/// A busy time at a hub; returns what it sent to each of the others, and when.
+/// Runs a write-heavy workload at the hub. Returns the frames that it sent to each well-behaved edge, with their times,
+/// and the network.
 fn busy(odd: Odd) -> (BTreeMap<usize, Vec<Sent>>, Star) {
     let mut star = Star::new(EDGES, edge_interest, Limits::default());
     star.write(HUB, &corpus::profiles()[..50], 1);
@@ -52,8 +53,8 @@ fn busy(odd: Odd) -> (BTreeMap<usize, Vec<Sent>>, Star) {
     (others, star)
 }
 
-/// Greets like anybody, then has the profiles sent again and again and takes them all, says what
-/// cannot be, and comes back.
+/// Runs one round of the hostile edge, which completes a normal handshake, requests and acknowledges the profiles
+/// repeatedly, violates the protocol, and reconnects.
 fn pester(star: &mut Star, round: usize) {
     match round % 8 {
         0 => {

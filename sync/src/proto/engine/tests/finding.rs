@@ -1,4 +1,4 @@
-//! Hubs with very many scopes that find the few, or the many, that differ.
+//! Tests of set reconciliation between hubs with many scopes, of which few or many differ.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::proto::{Interest, PeerKind, PeerState, frame};
 const EU: usize = 0;
 const US: usize = 1;
 
-/// What was carried between two hubs, in bytes: greetings, finding, vectors, everything else.
+/// Bytes exchanged between two hubs, by purpose: handshakes, set reconciliation, version vectors and the rest.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Bytes {
     greeting: usize,
@@ -55,7 +55,7 @@ fn put_site(world: &mut Table, hub: usize, name: &str, value: u64) {
     put(&mut world.nodes[hub].replica, Kind::Site, "acme", name, resource);
 }
 
-/// A disk of a hub with so many sites.
+/// Returns the store of a hub that has `sites` sites.
 fn disk(sites: usize) -> MemoryStore {
     let mut world = Table::set();
     let hub = world.hub("hub-eu", HUB_EU, 1);
@@ -66,7 +66,7 @@ fn disk(sites: usize) -> MemoryStore {
     world.nodes[hub].replica.store().fork()
 }
 
-/// Two hubs that hold the same.
+/// Creates two hubs from copies of `disk`.
 fn twins(disk: &MemoryStore) -> Table {
     let mut world = Table::set();
     for (name, key) in [("hub-eu", HUB_EU), ("hub-us", HUB_US)] {
@@ -102,8 +102,8 @@ fn assert_converged(world: &mut Table) {
     }
 }
 
-/// Not only their mean. How items fall into cells is chance: one scope is found by whatever cells there
-/// are, and of several a few in a hundred need more cells than that.
+/// Checks individual reconciliations, not only their mean. The mapping of items to IBLT cells is random: one differing
+/// scope always decodes, but with several, a few percent of the runs need more cells.
 #[test]
 #[ignore = "second tier: large"]
 fn single_small_searches_keep_to_120_bytes_a_scope() {
@@ -132,8 +132,8 @@ fn single_small_searches_keep_to_120_bytes_a_scope() {
     }
 }
 
-/// The mean over a few searches each. Where one hub is ahead that is all there is besides the events; where both are,
-/// they exchange vectors as well.
+/// Checks the mean of several reconciliations. If one hub is ahead, that is the only cost besides the events; if both
+/// are, they also exchange version vectors.
 #[test]
 #[ignore = "second tier: large"]
 fn hubs_find_the_scopes_that_differ_for_120_bytes_each() {
@@ -234,7 +234,7 @@ fn an_empty_hub_gets_everything_from_a_full_one() {
 
 #[test]
 fn hubs_that_go_on_working_meanwhile_agree() {
-    // Of the larger one, more differ than are compared at a time.
+    // In the larger store, more scopes differ than are compared in one batch.
     let disks = [60, 300].map(|sites| (sites, disk(sites)));
     for seed in 0..u64::from(driftless_core::testing::cases(80)) {
         let (sites, disk) = &disks[seed as usize % 4 / 3];
@@ -250,7 +250,7 @@ fn hubs_that_go_on_working_meanwhile_agree() {
             if step % 3 == 0 && step < 200 {
                 let hub = (random >> 40) as usize % 2;
                 let number = (random >> 50) as usize % (sites + 20);
-                // What is committed at once travels in one frame, of which a part may build on what is lacking.
+                // Events of one commit travel in one frame, part of which may depend on events that the peer lacks.
                 for number in number..=number + step as usize % 4 {
                     put_site(&mut world, hub, &site(number), 1_000 + step);
                 }
@@ -274,7 +274,7 @@ fn hubs_that_go_on_working_meanwhile_agree() {
     }
 }
 
-/// More of them than a peer may have the log searched for in a minute.
+/// Uses more sites than the number of log scans that a peer may request per minute.
 #[test]
 fn reports_of_many_sites_pass_through_a_hub_in_the_middle() {
     let mut world = twins(&disk(1_000));
@@ -297,8 +297,8 @@ fn reports_of_many_sites_pass_through_a_hub_in_the_middle() {
 fn scopes_with_one_tag_are_distinguished() {
     let (one, other) = two_with_one_tag();
     let disk = disk(30);
-    // Each is held by nobody, the acceptor, the dialler, both alike, or both differently; found by cells
-    // and by pages.
+    // Each scope is stored by neither hub, only the acceptor, only the dialler, both equally or both differently. Each
+    // case runs with IBLT cells and with paged listing.
     for (state, by_pages) in (0..25).flat_map(|state| [(state, false), (state, true)]) {
         let mut world = twins(&disk);
         for (name, state) in [(&one, state % 5), (&other, state / 5)] {
@@ -380,7 +380,7 @@ fn frames_that_do_not_belong_to_the_search_end_the_session() {
         let mut world = twins(&disk(3));
         change(&mut world, EU, [1]);
         world.start(US, EU);
-        // The dialler has described itself and waits; what it hears is not what the acceptor says.
+        // The dialler has sent its summary and is waiting. It then receives a frame that the acceptor did not send.
         while world.waiting.front().is_some_and(|(node, _)| *node != EU || world.carried.len() < 3) {
             world.step();
         }
@@ -416,7 +416,7 @@ fn cells_that_were_made_up_cost_little() {
     assert!(answers <= 40, "{answers} rounds");
 }
 
-/// Makes both hubs' sketches equal, as if different digests' hashes began alike.
+/// Makes the IBLTs of both hubs equal, simulating a collision of truncated digest hashes.
 fn take_sketches_for_equal(world: &mut Table) {
     for seat in &mut world.nodes {
         seat.engine.exchange.holdings.root(&seat.replica);
@@ -425,7 +425,7 @@ fn take_sketches_for_equal(world: &mut Table) {
     world.nodes[EU].engine.exchange.holdings.kept_summary().unwrap().replace_sketch(sketch);
 }
 
-/// Two names of sites whose scopes have one tag.
+/// Returns two site names whose scopes have the same tag.
 fn two_with_one_tag() -> (String, String) {
     let mut seen = BTreeMap::new();
     (0..)

@@ -1,14 +1,14 @@
-//! Random lives of a small fleet beside a model of what its nodes have to say of each other.
+//! Model-based test of what the nodes of a small fleet report about each other under random faults.
 //!
-//! Nodes are killed, stopped and started again, links are cut and healed, a data directory is copied, and everybody
-//! writes. The model knows who lives and what each disk holds. By that it judges `peers`, the lag and the conditions:
+//! Nodes are killed, stopped and restarted, links are cut and healed, a data directory is copied, and every node
+//! writes. The model tracks which nodes run and what each disk stores. It checks `peers`, the lag and the conditions
+//! against these rules:
 //!
-//! - two live nodes with one key are reported, and only they, for as long as there are two;
-//! - who is said to miss nothing misses nothing, whether it is there or away;
-//! - after a rest everybody is connected, holds the same, and has nothing to report.
+//! - A duplicate key is reported exactly while two running nodes share it.
+//! - A peer reported as missing no events misses none, whether or not it is connected.
+//! - After a quiet period, all nodes are connected, have converged, and report no condition.
 //!
-//! A dead node's sessions last at its peers until their transport gives them up, or until the node runs again and says that
-//! it does not know them.
+//! Peers keep a dead node's sessions until their transport times out, or until the node restarts and resets them.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ use driftless_core::testing::random::{Random, seeds};
 use super::*;
 use crate::proto::PeerKind;
 
-/// What the transport of a node does: it gives up a silent peer after so long.
+/// Range of the transport's idle timeout, after which it closes the session of a silent peer.
 const GIVEN_UP_MS: std::ops::Range<u64> = 10_000..12_500;
-/// How long a peer needs at most to notice that a node was restarted: one ping.
+/// Maximum time until a peer notices that a node has restarted: one ping interval.
 const RESET_MS: u64 = 5_000;
-/// Time passes in steps, in milliseconds.
+/// Step by which simulated time advances, in milliseconds.
 const STEP_MS: u64 = 1_000;
-/// How long a fleet that is whole needs at most until all is well, in milliseconds.
+/// Maximum time for a fleet without faults to converge and clear its conditions, in milliseconds.
 const REST_MS: u64 = 35_000;
 const CASES: u64 = 20;
 
@@ -42,19 +42,19 @@ fn a_fleet_says_of_itself_what_is_so() {
     }
 }
 
-/// The hub is cut off, a site that it does not know yet calls, and the hub writes.
+/// In this seed the hub is partitioned, a site that it does not know yet dials it, and the hub writes.
 #[test]
 fn a_hub_counts_its_first_write_as_missed_by_a_hub_that_is_away() {
     live(500_430);
 }
 
-/// The other hub was killed, runs again and stops, while the session of its dead run still lasts.
+/// In this seed the other hub is killed, restarts and stops, while the session of its killed process is still open.
 #[test]
 fn a_session_of_a_dead_run_hides_no_write_from_the_lag() {
     live(701_341);
 }
 
-/// An operator cuts a hub off before the two have greeted, and the first input after that is a commit.
+/// An operator cuts a hub off before the first handshake, and the next input is a commit.
 #[test]
 fn a_hub_that_never_greeted_misses_everything() {
     let mut world = Table::set();
@@ -74,11 +74,11 @@ fn live(seed: u64) {
     let mut fleet = Fleet::new(Random::new(seed));
     for _ in 0..fleet.random.within(5..25) {
         fleet.happen();
-        // Some faults follow each other before anybody has noticed.
+        // Some faults follow each other before any node has detected the first.
         let ms = if fleet.random.chance(400) { 3_000 } else { 20_000 };
         fleet.pass_up_to(ms);
     }
-    // The faults end; the copy of a directory still runs, if there is one.
+    // Heal all faults. The node with the copied data directory, if any, keeps running.
     fleet.mend();
     fleet.pass(REST_MS);
     fleet.reports_every_copy();
@@ -87,21 +87,21 @@ fn live(seed: u64) {
     fleet.is_well();
 }
 
-/// A machine: what the model knows of it.
+/// The model's state for one node.
 struct Machine {
     name: &'static str,
     key: u16,
     runs: bool,
-    /// When it last stopped running.
+    /// Time at which the node was last stopped or killed.
     died_ms: u64,
     is_copy: bool,
 }
 
-/// A session whose other end is dead.
+/// A half-open session, whose remote node is dead.
 struct Dangling {
     node: usize,
     session: SessionId,
-    /// The dead node, and when it was heard last.
+    /// Index of the dead node.
     peer: usize,
     heard_ms: u64,
     given_up_ms: u64,
@@ -113,7 +113,7 @@ struct Fleet {
     hubs: usize,
     dangling: Vec<Dangling>,
     boots: u64,
-    /// Whether the copy ever ran.
+    /// Whether the node with the copied data directory has ever run.
     has_copy: bool,
     random: Random,
 }
@@ -149,7 +149,7 @@ impl Fleet {
             }
             (_, false) => self.start(node),
             (_, true) => {
-                // Some writes reach their peers and some are lost with the node.
+                // Some writes reach the peers, and others are lost with the node.
                 self.write(node);
                 let steps = self.random.below(12);
                 let _ = (0..steps).all(|_| self.table.step());
@@ -165,7 +165,7 @@ impl Fleet {
         match node < self.hubs {
             true if self.random.chance(500) => self.table.write(node, Kind::Profile, "base", value),
             true => self.table.write(node, Kind::Override, &format!("{}.ops", SITES[0].0), value),
-            // A site's node writes once it knows that it is enrolled.
+            // A site's node writes only after it has received its enrolment.
             false if self.table.nodes[node].replica.scopes().count() < 2 => {}
             false => self.table.write(node, Kind::Machine, &format!("{name}.m1"), value),
         }
@@ -179,7 +179,7 @@ impl Fleet {
         self.kill(node);
     }
 
-    /// The node is gone, and no peer hears of it.
+    /// Kills a node without notifying its peers.
     fn kill(&mut self, node: usize) {
         let now = self.table.now;
         let ends: Vec<_> = self.table.links.iter().filter(|((at, _), _)| *at == node).collect();
@@ -197,13 +197,13 @@ impl Fleet {
         self.replace(node, node);
     }
 
-    /// Starts from its own disk; a copy begins with the disk that the first node of the site has then.
+    /// Starts a node from its own disk. The copy first starts from the current disk of the site's first node.
     fn start(&mut self, node: usize) {
         let disk = if self.machines[node].is_copy && !self.has_copy { self.hubs } else { node };
         self.replace(node, disk);
         self.machines[node].runs = true;
         self.has_copy |= self.machines[node].is_copy;
-        // What its last run was connected to learns that with the next ping.
+        // Peers of the node's previous process detect the restart with their next ping.
         for dangling in self.dangling.iter_mut().filter(|dangling| dangling.peer == node) {
             let noticed_ms = self.table.now + self.random.below(RESET_MS);
             dangling.given_up_ms = dangling.given_up_ms.min(noticed_ms);
@@ -248,7 +248,7 @@ impl Fleet {
         self.says_what_is_so();
     }
 
-    /// Does what the transport does with sessions whose other end is dead.
+    /// Simulates the transport by closing half-open sessions that have timed out or been reset.
     fn give_up(&mut self) {
         let now = self.table.now;
         let (ended, dangling) =
@@ -261,7 +261,7 @@ impl Fleet {
         self.table.run();
     }
 
-    /// Does what a node's shell does: an edge keeps a session with one hub, a hub with every other one.
+    /// Dials as the daemon does: an edge keeps a session with one hub, and a hub with every other hub.
     fn dial(&mut self, node: usize) {
         let is_edge = node >= self.hubs;
         if is_edge && self.table.nodes[node].engine.site_has_uplink() {
@@ -286,9 +286,9 @@ impl Fleet {
     }
 }
 
-/// What the model says.
+/// Assertions against the model.
 impl Fleet {
-    /// Checks what every node says at this moment.
+    /// Asserts that the current reports of every running node agree with the model.
     fn says_what_is_so(&self) {
         for node in (0..self.machines.len()).filter(|node| self.machines[*node].runs) {
             for key in self.reported(node) {
@@ -309,8 +309,8 @@ impl Fleet {
         }
     }
 
-    /// The keys that a node reports as used twice. Only a node of a copied directory may say besides that peers hold
-    /// events of its own that it lacks: the other one wrote them.
+    /// Returns the keys that a node reports as duplicates. Only a node that shares a copied data directory may also
+    /// report that peers have events of its own that it lacks, because its twin wrote them.
     fn reported(&self, node: usize) -> Vec<Author> {
         let is_copied = self.has_copy && self.machines[node].key == SITES[0].1;
         let twice =
@@ -322,7 +322,7 @@ impl Fleet {
         twice.collect()
     }
 
-    /// Whether two nodes with a key live, or did until the transport had time to notice.
+    /// Returns whether two nodes with `key` are running, or were within the transport's idle timeout.
     fn were_two(&self, key: Author) -> bool {
         let lately = |machine: &&Machine| {
             machine.runs || machine.died_ms + GIVEN_UP_MS.end + STEP_MS >= self.table.now
@@ -330,7 +330,8 @@ impl Fleet {
         self.machines.iter().filter(lately).filter(|machine| testing::author(machine.key) == key).count() > 1
     }
 
-    /// How many events of what a node holds and a peer wants the peer lacks; of two with its key, the one that lacks least.
+    /// Counts the events that `node` stores and that the peer with `key` wants but lacks. If two nodes have that key,
+    /// returns the smaller count.
     fn least_missing(&self, node: usize, key: Author) -> u64 {
         let with_key =
             (0..self.machines.len()).filter(|peer| testing::author(self.machines[*peer].key) == key);
@@ -348,7 +349,7 @@ impl Fleet {
         scopes.map(|scope| own.replica.vector(scope).missing_in(&theirs.replica.vector(scope))).sum()
     }
 
-    /// Ends every fault but that of a copied directory.
+    /// Heals every fault except the copied data directory.
     fn mend(&mut self) {
         for node in 0..self.machines.len() {
             if !self.machines[node].runs && !self.machines[node].is_copy {
@@ -365,7 +366,7 @@ impl Fleet {
         }
     }
 
-    /// Checks that each hub that both copies follow says so.
+    /// Asserts that every hub connected to both copies reports the duplicate key.
     fn reports_every_copy(&self) {
         let copy = self.machines.len() - 1;
         let original = self.hubs;
@@ -377,7 +378,7 @@ impl Fleet {
         }
     }
 
-    /// Checks that everybody is connected, holds the same and has nothing to report.
+    /// Asserts that all running nodes are connected, have converged and report no condition.
     fn is_well(&self) {
         let live: Vec<usize> = (0..self.machines.len()).filter(|node| self.machines[*node].runs).collect();
         for node in &live {

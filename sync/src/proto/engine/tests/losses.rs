@@ -1,4 +1,4 @@
-//! What a disk lost and nobody has is given up, however short the sessions are in which that shows.
+//! Tests that a node stops waiting for events that its disk lost and no peer has, however short its sessions are.
 
 use driftless_core::event::record::Record;
 use driftless_core::event::record::gap::Gap;
@@ -6,10 +6,11 @@ use driftless_core::event::version_vector::Head;
 
 use super::*;
 
-/// Values that fill a run of the log each.
+/// Size of a value that fills one log segment.
 const LARGE: usize = 3_000;
 
-/// A hub that lost a run of the profiles' log, and one that had all of it or was away.
+/// Creates a hub that lost a segment of the profiles' log, and a second hub that received the whole log only if
+/// `is_shared`.
 fn loss(is_shared: bool) -> (Table, usize, usize) {
     let mut world = Table::set();
     let eu = world.hub("hub-eu", HUB_EU, 1);
@@ -52,7 +53,7 @@ fn a_node_does_not_wait_for_events_that_the_peer_has_dropped() {
     let (mut world, eu, us) = loss(true);
     world.connect(us, eu);
     for _ in 0..6 {
-        // What is asked gets lost on its way, so that the other hub says nothing yet.
+        // Drop the request, so that the other hub does not respond yet.
         let seat = &mut world.nodes[eu];
         assert_eq!(seat.engine.ask_for_missing(world.now, &seat.replica, &mut vec![]), 1);
     }
@@ -67,7 +68,7 @@ fn a_node_does_not_wait_for_events_that_the_peer_has_dropped() {
     assert!(is_hopeless(&world, eu), "as a gap, which no peer here can fill");
 }
 
-/// Gives a hub the last groups of a site's node, and says that what comes before is covered.
+/// Gives a hub only the last `groups` groups of an edge's chain, claiming that the earlier events are compacted.
 fn give_last(world: &mut Table, edge: usize, hub: usize, groups: usize) {
     let scope = Scope::site("acme", "store-1");
     let records = world.records(edge, &scope.to_string());
@@ -79,8 +80,8 @@ fn give_last(world: &mut Table, edge: usize, hub: usize, groups: usize) {
     world.commit(hub);
 }
 
-/// No checkpoint covers what it says to be covered. Hubs take it, as what it left out may have been of no effect, and
-/// hold what follows.
+/// The site claims that events are compacted although no checkpoint replaces them. Hubs accept the gap, because the
+/// omitted events may have had no effect, and store the events after it.
 #[test]
 fn a_site_that_leaves_out_its_past_makes_no_hub_start_again() {
     let mut world = Table::set();
@@ -107,7 +108,8 @@ fn a_site_that_leaves_out_its_past_makes_no_hub_start_again() {
     assert!(world.is_connected(us, eu));
 }
 
-/// Nothing proves that its chain parts, as the place where it does is left out; so each hub refuses what the other has.
+/// The fork cannot be proved, because the events at its sequence number are omitted. So each hub rejects the other's
+/// branch.
 #[test]
 fn hubs_that_refuse_what_the_other_holds_go_on() {
     let mut world = Table::set();

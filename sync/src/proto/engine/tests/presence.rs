@@ -1,4 +1,4 @@
-//! Who was heard when, told between hubs; and which node of a site keeps the uplink.
+//! Tests of presence (the last-seen times of sites, which hubs exchange) and of which node of a site keeps the uplink.
 
 mod site_lag;
 
@@ -12,13 +12,13 @@ fn site(name: &str) -> Scope {
     format!("sites/acme/{name}").parse().unwrap()
 }
 
-/// What a node knows of a site: the lease, and the other hub that gave it.
+/// Returns the lease that `node` knows for a site, and the name of the other hub that reported it, if any.
 fn heard(world: &Table, node: usize, name: &str) -> Option<(Lease, Option<String>)> {
     let Heard { lease, hub } = world.nodes[node].engine.presence().site(&site(name))?;
     Some((lease, hub.map(|hub| hub.name.clone())))
 }
 
-/// Two hubs that are connected, and a site at the second.
+/// Creates two connected hubs, and a site connected to the second.
 fn two_regions() -> (Table, [usize; 3]) {
     let mut world = Table::set();
     let eu = world.hub("hub-eu", HUB_EU, 1);
@@ -34,7 +34,7 @@ fn gone(heard_ms: u64) -> Lease {
     Lease::Gone { heard_ms: heard_ms as i64 }
 }
 
-/// Has `from` say something to `to` in their session.
+/// Injects `frame` into the session between two nodes, as if `from` had sent it to `to`.
 fn say(world: &mut Table, from: usize, to: usize, frame: &Frame) {
     let session = world.session(to, from);
     let number = world.nodes[to].engine.sessions.get(&session).unwrap().next_received;
@@ -48,7 +48,7 @@ fn a_site_is_known_at_every_hub_and_goes_with_its_age() {
     assert_eq!(heard(&world, us, "store-1"), Some((Lease::Connected, None)));
     assert_eq!(heard(&world, eu, "store-1"), Some((Lease::Connected, Some("hub-us".into()))));
     assert_eq!(heard(&world, eu, "store-2"), None, "a site that was never heard is unknown");
-    // The transport gives up a minute after it heard the site for the last time.
+    // The transport times out one minute after the site was last seen.
     world.pass(100_000);
     let last_ms = world.now - 60_000;
     let session = world.session(us, edge);
@@ -80,7 +80,7 @@ fn a_hubs_report_is_as_old_as_the_hub() {
     let presence = world.nodes[eu].engine.presence();
     let known = presence.site(&site("store-1")).unwrap().hub.unwrap();
     assert_eq!(known.lease, gone(cut_ms), "nothing is known of the site since");
-    // The site went on to the other hub: that is known here, and there once they speak again.
+    // The site fails over to the other hub. Its previous hub learns that when the hubs reconnect.
     world.connect(edge, eu);
     assert_eq!(heard(&world, eu, "store-1"), Some((Lease::Connected, None)));
     world.connect(us, eu);
@@ -154,7 +154,7 @@ fn presence_is_bounded_and_forgets_who_was_heard_longest_ago() {
         Lease::Connected,
         "a connected site is not forgotten"
     );
-    // The same for what is heard here: sites come and go, and only so many are remembered.
+    // The same limit applies to the sites of this hub's own sessions.
     world.nodes[us].engine.node.config.limits.presence_sites_max = 3;
     for n in 0..20 {
         world.pass(1_000);
@@ -182,7 +182,7 @@ fn a_restarted_hub_gets_its_presence_table_back() {
     world.pass(4_000);
     let (Lease::Gone { heard_ms }, hub) = heard(&world, us, "store-1").unwrap() else { panic!() };
     assert_eq!((heard_ms, hub.as_deref()), (last_ms as i64, Some("hub-eu")));
-    // Connected again, it is so everywhere.
+    // When the site reconnects, every hub shows it as connected.
     world.connect(edge, us);
     world.pass(4_000);
     assert_eq!(heard(&world, us, "store-1"), Some((Lease::Connected, None)));
@@ -200,7 +200,7 @@ fn a_table_of_ten_thousand_sites_is_sent_in_pages() {
         let told = (0..1_000).map(|n| Told { site: site(&format!("store-{page}{n:03}")), silent_ms: None });
         say(&mut world, us, eu, &Frame::Presence(told.collect()));
     }
-    // The hub that told this restarts: all of it comes back to it, in frames that nothing waits behind.
+    // The reporting hub restarts and gets the whole table back, in frames small enough not to delay others.
     world.disconnect(us, eu, "link lost");
     let kind = world.nodes[us].kind.clone();
     world.nodes[us] = Seat::new(kind, HUB_US, 2, MemoryStore::new(), Interest::All);
@@ -214,7 +214,7 @@ fn a_table_of_ten_thousand_sites_is_sent_in_pages() {
     let frames = world.carried.iter().filter(|((from, _), _)| *from == eu);
     let bytes: usize = frames.map(|(_, bytes)| bytes.len()).sum();
     assert!(bytes < 10_000 * 12, "{bytes} bytes for ten thousand sites");
-    // A hub that was not there is told what this one knows of its own sessions, which is nothing.
+    // A new hub receives only the presence from this hub's own sessions, of which there are none.
     world.carried.clear();
     world.connect(third, eu);
     world.pass(4_000);
@@ -244,7 +244,7 @@ fn nodes_of_a_site_know_who_of_them_has_the_uplink() {
     world.run();
     assert!(!world.is_connected(second, hub) && world.reason(hub, second).contains("the uplink has moved"));
     assert_eq!(heard(&world, hub, "store-1"), Some((Lease::Connected, None)), "the site is still there");
-    // What the hub writes reaches the second by way of the first.
+    // The hub's writes reach the second node through the first.
     world.write(hub, Kind::Override, "store-1.ops", 4);
     world.run();
     assert!(world.shows(second, Kind::Override, "store-1.ops", 4));

@@ -1,4 +1,4 @@
-//! A hub and its edges on links with a rate and a latency, in virtual time.
+//! Test network of one hub and its edges, on links with a bandwidth and a latency, in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +14,14 @@ use crate::proto::engine::*;
 use crate::proto::{Interest, Limits, PeerKind, frame};
 
 const HUB_KEY: u16 = 1;
-/// How long a commit takes.
+/// Simulated duration of a commit, in microseconds.
 const COMMIT_US: u64 = 5_000;
 
 /// Index of a node; the hub is 0, edge `n` serves `store-<n>`.
 pub(super) type Node = usize;
 pub(super) const HUB: Node = 0;
 
-/// A frame that a node handed to its transport.
+/// Record of a frame that a node passed to its transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) at_ms: u64,
@@ -47,21 +47,21 @@ struct Line {
 pub(super) struct Star {
     pub(super) seats: Vec<Seat>,
     pub(super) sent: Vec<Sent>,
-    /// Of each edge, the session at the hub's end and at its own.
+    /// The session ids of each edge's link: at the hub, and at the edge.
     sessions: BTreeMap<Node, (SessionId, SessionId)>,
     lines: BTreeMap<(Node, Node), Line>,
     queue: BTreeMap<(u64, u64), (Node, Happening)>,
     commits_due: BTreeMap<Node, u64>,
     count: u64,
-    /// Documents written so far; people's clocks go by it, so that they do not depend on the links.
+    /// Number of documents written so far. Write timestamps derive from it, so that they do not depend on link timing.
     written: u64,
     now_us: u64,
-    /// Nodes of which nothing is heard.
+    /// Nodes whose outgoing frames are dropped.
     pub(super) muted: BTreeSet<Node>,
 }
 
 impl Star {
-    /// A hub at which some edges are enrolled, and these edges, empty.
+    /// Creates a hub with `edges` enrolled edges, whose replicas are empty.
     pub(super) fn new(edges: usize, interest: impl Fn(&str) -> Interest, limits: Limits) -> Self {
         let sites: Vec<String> = (1..=edges).map(|edge| format!("store-{edge}")).collect();
         let key = |edge: usize| 10 + edge as u16;
@@ -95,7 +95,7 @@ impl Star {
         self.now_us / 1_000
     }
 
-    /// An edge dials the hub.
+    /// Connects an edge to the hub over a link with this bandwidth and latency.
     pub(super) fn connect(&mut self, edge: Node, bytes_per_second: u64, latency_ms: u64) {
         for ends in [(HUB, edge), (edge, HUB)] {
             let line = Line { bytes_per_second, latency_us: latency_ms * 1_000, free_at_us: self.now_us };
@@ -116,14 +116,14 @@ impl Star {
         self.feed(edge, Input::Connected { session: at_edge, peer: hub });
     }
 
-    /// The link breaks; what is on its way is lost.
+    /// Breaks an edge's link, dropping the frames in flight.
     pub(super) fn disconnect(&mut self, edge: Node) {
         let Some((at_hub, at_edge)) = self.sessions.remove(&edge) else { return };
         self.feed(HUB, Input::Closed { session: at_hub, reason: "link lost".into(), silent_ms: 0 });
         self.feed(edge, Input::Closed { session: at_edge, reason: "link lost".into(), silent_ms: 0 });
     }
 
-    /// A frame of the hostile kind, made for the hub's session with an edge.
+    /// Injects a forged frame into the hub's session with `edge`.
     pub(super) fn forge(&mut self, edge: Node, frame: &Frame) {
         let Some((at_hub, _)) = self.sessions.get(&edge).copied() else { return };
         let Some(session) = self.seats[HUB].engine.sessions.get(&at_hub) else { return };
@@ -131,12 +131,12 @@ impl Star {
         self.feed(HUB, Input::Frame { session: at_hub, bytes });
     }
 
-    /// The hub's session with an edge.
+    /// Returns the hub's session with `edge`.
     pub(super) fn session(&self, edge: Node) -> Option<&Session> {
         self.seats[HUB].engine.sessions.get(&self.sessions.get(&edge)?.0)
     }
 
-    /// Writes documents at a node, so many to a commit.
+    /// Writes documents at a node, `group` of them per commit.
     pub(super) fn write(&mut self, node: Node, documents: &[corpus::Written], group: usize) {
         for part in documents.chunks(group) {
             for written in part {
@@ -150,7 +150,7 @@ impl Star {
         }
     }
 
-    /// One small profile, written at the hub.
+    /// Writes one small profile at the hub.
     pub(super) fn write_profile(&mut self, name: &str, value: u64) {
         let values = json!({"replicas": value});
         let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": values});
@@ -163,14 +163,14 @@ impl Star {
         self.seats[node].replica.get(&document).unwrap().is_some()
     }
 
-    /// Whether an edge holds what the hub holds of those scopes of its interest that `which` names.
+    /// Returns whether `edge` is in sync with the hub in those scopes of its interest that `which` selects.
     pub(super) fn is_complete(&self, edge: Node, which: impl Fn(&Scope) -> bool) -> bool {
         let interest = self.seats[edge].engine.node.config.interest.clone();
         let mut scopes = interest.listed().filter(|scope| which(scope));
         scopes.all(|scope| self.seats[edge].replica.digest(scope) == self.seats[HUB].replica.digest(scope))
     }
 
-    /// Runs until something is so, and returns when that was; `None` if it is not within a time.
+    /// Runs until `done` returns true, and returns the virtual time of that moment. Returns `None` after `within_ms`.
     pub(super) fn run_until(&mut self, within_ms: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
         let end_us = self.now_us + within_ms * 1_000;
         let mut looked_us = self.now_us;
@@ -182,7 +182,7 @@ impl Star {
                 Happening::Commit => self.commit(node),
                 Happening::Tick => self.feed(node, Input::Tick),
             }
-            // To look costs more than to run: ten times a second is enough.
+            // Evaluating `done` costs more than simulating, so check only every 100 ms.
             if self.now_us >= looked_us + 100_000 {
                 looked_us = self.now_us;
                 if done(self) {
@@ -198,7 +198,7 @@ impl Star {
         self.run_until(ms, |_| false);
     }
 
-    /// Bytes of all frames in both directions between the hub and an edge.
+    /// Returns the total size of all frames between the hub and `edge`, in both directions.
     pub(super) fn bytes(&self, edge: Node) -> usize {
         self.sent.iter().filter(|sent| sent.from == edge || sent.to == edge).map(|sent| sent.bytes).sum()
     }

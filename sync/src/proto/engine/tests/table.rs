@@ -1,4 +1,4 @@
-//! A table at which nodes sit: frames are carried between them in order, commits happen at once.
+//! Test network of sync engines, which delivers frames in order and commits immediately.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -24,7 +24,7 @@ pub(super) struct Seat {
     pub(super) key: u16,
     pub(super) replica: Replica<MemoryStore>,
     pub(super) engine: Engine,
-    /// Whether frames that were taken are committed at once.
+    /// Whether the node commits received events immediately.
     pub(super) commits: bool,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Table {
     pub(super) sessions: u64,
     pub(super) carried: Vec<((usize, usize), Vec<u8>)>,
     pub(super) burst_max: usize,
-    /// Who was answered what.
+    /// Query responses received so far, each with the index of the receiving node.
     pub(super) answers: Vec<(usize, Answer)>,
 }
 
@@ -79,7 +79,7 @@ impl Table {
         }
     }
 
-    /// A hub; it knows who is enrolled.
+    /// Adds a hub whose replica has the test fleet's enrolments, and returns its index.
     pub(super) fn hub(&mut self, name: &str, key: u16, boot: u64) -> usize {
         let kind = PeerKind::Hub { name: name.into(), region: "eu".into() };
         let mut seat = Seat::new(kind, key, boot, MemoryStore::new(), Interest::All);
@@ -101,7 +101,7 @@ impl Table {
         self.run();
     }
 
-    /// Opens a connection; the dialler's greeting waits to be carried.
+    /// Opens a connection and queues the dialler's handshake without delivering it.
     pub(super) fn start(&mut self, dialler: usize, acceptor: usize) {
         self.sessions += 2;
         let ours = SessionId(self.sessions);
@@ -163,12 +163,12 @@ impl Table {
         self.burst_max = bursts.into_values().max().unwrap_or(0).max(self.burst_max);
     }
 
-    /// Carries frames until nobody has anything to say.
+    /// Delivers frames until none are queued.
     pub(super) fn run(&mut self) {
         while self.step() {}
     }
 
-    /// Carries one frame; false if there was none.
+    /// Delivers one queued frame. Returns false if there was none.
     pub(super) fn step(&mut self) -> bool {
         let Some((node, input)) = self.waiting.pop_front() else { return false };
         self.input(node, input);
@@ -183,7 +183,7 @@ impl Table {
         true
     }
 
-    /// Has `node` take frames that `peer` did not send; returns the reason for which the session ended.
+    /// Injects `frames` at `node` as if `peer` had sent them, and returns the reason why the session ended.
     pub(super) fn inject(&mut self, node: usize, peer: usize, frames: Vec<Frame>) -> String {
         let session = self.session(node, peer);
         for frame in frames {
@@ -224,7 +224,7 @@ impl Table {
         self.commit(node);
     }
 
-    /// Random writes: by whom, of what, which value.
+    /// Performs generated writes, each given as (node index, choice of document, value).
     pub(super) fn act(&mut self, writes: &[(usize, u8, u64)]) {
         for (node, what, value) in writes {
             match (*node, *what) {
@@ -244,12 +244,12 @@ impl Table {
         self.carry(node, outputs);
     }
 
-    /// Restarts a node from a disk that lost one run of the profiles' log.
+    /// Restarts a node from a disk that lost one segment of the profiles' log.
     pub(super) fn lose_run(&mut self, node: usize, key: u16, run: usize) {
         self.lose_run_of(node, "profiles/acme", (key, 77), run);
     }
 
-    /// The same of another scope; it starts with a key and a boot.
+    /// Restarts a node, with this key and writer epoch, from a disk that lost one segment of the log of `scope`.
     pub(super) fn lose_run_of(&mut self, node: usize, scope: &str, (key, boot): (u16, u64), run: usize) {
         self.nodes[node].replica.settle().unwrap();
         self.nodes[node].replica.flush_store().unwrap();
@@ -340,13 +340,13 @@ impl Table {
         all.into_iter().find(|peer| peer.key == key).unwrap().delivery
     }
 
-    /// What a node's log holds of a scope.
+    /// Returns the records of `scope` in a node's log.
     pub(super) fn records(&self, node: usize, scope: &str) -> Vec<Arc<[u8]>> {
         let read = self.nodes[node].replica.log(&scope.parse().unwrap(), 0, 1 << 20).unwrap();
         read.entries.into_iter().map(|entry| entry.bytes).collect()
     }
 
-    /// Digests at `node` of the scopes that `like` wants.
+    /// Returns the digests at `node` of the scopes in the interest of node `like`.
     pub(super) fn digests(&self, node: usize, like: usize) -> Vec<String> {
         let interest = &self.nodes[like].engine.node.config.interest;
         interest.listed().map(|scope| self.nodes[node].replica.digest(scope).to_string()).collect()

@@ -1,4 +1,4 @@
-//! What a session costs in frames, bytes and reads of the log.
+//! Tests of a session's cost in frames, bytes and log reads.
 
 mod capabilities;
 mod pushing;

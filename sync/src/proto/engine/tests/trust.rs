@@ -1,4 +1,4 @@
-//! Peers whose word counts less, or not at all.
+//! Tests with malicious, forked and revoked peers.
 
 mod attacks;
 mod forks;

@@ -1,11 +1,12 @@
-//! Infers the complete state of a source that knows no watermarks.
+//! Infers the complete state of a source of an older release, which does not support watermarks.
 //!
-//! Such a source has sent its whole state when its send queue is empty, and there are two signs of that. A frame of
-//! events tells the decompressor whether more frames follow. And where no such frame comes, for example after a
-//! restart, the node sends a *probe*: a request for the version vector of `fleet`. Frames arrive in order, so an
-//! answer without events before it shows that none were on their way, however slow the link is.
+//! Such a source has sent its whole state when its send queue is empty, which shows in two ways. First, a frame of
+//! events tells the decompressor whether more frames follow. Second, if no such frame arrives, for example after a
+//! restart, the node sends a *probe*: a request for the version vector of `fleet`. Frames arrive in order, so a
+//! response with no events before it shows that none were in flight, however slow the link is.
 //!
-//! The first sign counts only after one probe, which is the session's [`Barrier`]. Neither sign tells whether the source was itself catching up.
+//! The first signal counts only after one probe, which is the session's [`Barrier`]. Neither shows whether the source
+//! was itself catching up.
 
 use driftless_core::event::watermark::Watermark;
 use driftless_core::name::Scope;
@@ -20,9 +21,10 @@ use crate::proto::session::Session;
 use crate::proto::session::barrier::Barrier;
 use crate::proto::this_node::ThisNode;
 
-/// Time without events before a probe. It exceeds the time for which hubs hold events back from each other.
+/// Time without events before a probe is sent. It exceeds the time by which hubs delay events to each other.
 const QUIET_MS: u64 = 1_000;
-/// The same after a frame that announced more, because a rate limit can delay the next one.
+/// Time without events before a probe if the last frame announced more. It is longer because a rate limit can delay the
+/// next frame.
 const QUIET_WITH_BACKLOG_MS: u64 = 10_000;
 
 /// Handles a merged frame of events.
@@ -53,7 +55,7 @@ pub(super) fn probe_later(transfer: &mut Transfer, node: &ThisNode) {
     transfer.due_ms.get_or_insert(node.now_ms + QUIET_MS);
 }
 
-/// Sends a probe, unless the answer to an earlier one could be mistaken for its answer.
+/// Sends a probe, or postpones it if the response to an earlier request could be mistaken for its response.
 pub(super) fn probe(
     transfer: &mut Transfer,
     session: &mut Session,
@@ -99,19 +101,20 @@ fn has_passed_barrier(session: &mut Session) -> bool {
     session.barrier == Barrier::Passed
 }
 
-/// Takes all that the source is known to hold as a watermark, unless the two nodes are still comparing.
+/// Uses all events that the source is known to store as the watermark to await, unless the two nodes are still
+/// comparing scopes.
 fn await_known_state(transfer: &mut Transfer, session: &Session, node: &ThisNode, replica: &Replica) {
     if session.is_comparing() || session.is_unknown(node.now_ms) || session.scopes.is_owed() {
         return;
     }
     let mut watermark = transfer.received.clone();
-    // A scope without notes was equal on both sides, and has not changed since.
+    // A scope without per-session state was equal on both sides, and has not changed since.
     for scope in replica.provisional_boundary().scopes().filter(|scope| session.has_compared(scope, node)) {
         let own = replica.vector(scope);
         let held = session.scopes.known_of(scope).map_or(&own, |known| &*known.acked);
         held.iter().for_each(|(chain, head)| watermark.raise(scope, chain, head.last_place()));
     }
-    // A hub only announces what it got from a third hub.
+    // A hub only announces the events that it received from a third hub; it does not push them.
     for (scope, known) in session.scopes.all_known().filter(|(scope, _)| Watermark::tracks_scope(scope)) {
         let heads = known.acked.iter().map(|(chain, head)| (chain, head.last_place()));
         let lacking = heads.filter(|(chain, seq)| !replica.has_reached(scope, chain, *seq));
@@ -121,7 +124,7 @@ fn await_known_state(transfer: &mut Transfer, session: &Session, node: &ThisNode
         watermark.iter().filter(|(_, chain, seq)| Watermark::tracks_chain(chain) && *seq > 0).collect();
     let is_covered = |scope: &Scope| session.has_compared(scope, node);
     transfer.step = Step::Awaiting(Pending::new(watermark, session, node, is_covered));
-    // Only a scope that the watermark leaves out calls for another one.
+    // Another probe is needed only if the watermark omits a shared scope.
     let mut shared = node.config.interest.listed().filter(|scope| session.takes(scope));
     transfer.due_ms.take_if(|_| shared.all(is_covered));
 }

@@ -1,8 +1,9 @@
-//! Confirms the provisional events for which a hub itself is the last authority.
+//! Confirms the provisional events that a hub must confirm itself, because no peer can.
 //!
-//! - *Deferred writes* were made here during a transfer. They are confirmed with the events that they may build on.
-//! - *Abandoned events* came from a transfer that nothing can complete, because their author is revoked or is this
-//!   hub, which has lost the rest. They are confirmed once no source has had more to offer for a while.
+//! - *Deferred writes* are local writes made during a transfer. They are confirmed with the events that they may depend
+//!   on.
+//! - *Abandoned events* came from a transfer that nothing can complete, because their author is revoked or is this hub,
+//!   which has lost the rest. They are confirmed once no source has offered more for a while.
 //!
 //! Other provisional events wait for their author's hub to return. They block no later change meanwhile.
 

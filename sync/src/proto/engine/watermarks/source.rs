@@ -22,7 +22,7 @@ use crate::proto::this_node::ThisNode;
 pub(crate) struct Responder {
     /// Requests whose last page has not arrived. Only chains that this node holds are kept.
     requests: BTreeMap<SessionId, Request>,
-    /// Peers whose last request this node could not confirm in full.
+    /// Peers whose last request this node could not confirm in full. They are notified of the next confirmation.
     watchers: BTreeSet<SessionId>,
     /// The replica's number of confirmations at the last commit.
     confirmations: u64,
@@ -55,7 +55,7 @@ impl Responder {
             self.requests.insert(session.id, request);
             return;
         }
-        // A dialler that looks for differences starts before it sends any request.
+        // A dialler that wants set reconciliation starts it before it sends any request.
         session.root_differs = false;
         if session.finding.is_some() {
             return session.send(&Frame::Watermark(WatermarkFrame::Unavailable), Class::Control, out);
@@ -94,7 +94,7 @@ impl Responder {
 fn complete_state(requested: &Watermark, session: &Session, node: &ThisNode, replica: &Replica) -> Watermark {
     let scopes: BTreeSet<&Scope> = match (&node.config.interest, session.interest()) {
         (Interest::Scopes(listed), _) | (_, Some(Interest::Scopes(listed))) => listed.iter().collect(),
-        // Two hubs keep no notes on the scopes that they hold alike.
+        // Between two hubs, scopes that are equal on both sides have no per-session state.
         _ => {
             let known = session.scopes.all_known().map(|(scope, _)| scope);
             let differing = session.scopes.differing().iter().map(|(_, scope)| scope);

@@ -1,4 +1,4 @@
-//! The progress of one source towards a confirmation.
+//! Tracks the progress of one source peer towards confirming the provisional events that it delivered.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::proto::reason::Violation;
 use crate::proto::session::Session;
 use crate::proto::this_node::ThisNode;
 
-/// Most chains that a source may deliver or list before a confirmation: ten for each of 100,000 sites.
+/// Maximum number of chains that a source may deliver or list before a confirmation: ten for each of 100,000 sites.
 const CHAINS_MAX: usize = 1 << 20;
 /// Time without events after which an unreached watermark is replaced. Its source may have lost what it listed.
 const STALLED_MS: u64 = 30_000;
@@ -36,7 +36,7 @@ pub(super) enum Step {
     Idle,
     /// The request is sent, and the pages of the response are collected here.
     Requested(Pending),
-    /// A source of an older release owes the answer to a probe.
+    /// A probe was sent to a source of an older release, and its response is outstanding.
     Probing,
     /// The watermark is known, and some of its events have not arrived.
     Awaiting(Pending),
@@ -79,7 +79,7 @@ impl Pending {
 }
 
 impl Transfer {
-    /// Notes the hub chains of a frame of events.
+    /// Records the hub chain heads of a received frame of events.
     pub(super) fn receive(&mut self, heads: &Watermark, now_ms: u64) -> Result<(), Violation> {
         let is_new = |(scope, chain, _): &(&Scope, ChainId, u64)| self.received.get(scope, chain).is_none();
         self.received_chains += heads.iter().filter(is_new).count();
@@ -117,7 +117,7 @@ impl Transfer {
         self.due_ms = Some(self.due_ms.map_or(at_ms, |due_ms| due_ms.min(at_ms)));
     }
 
-    /// Ends the transfer because nothing of it is provisional. An outstanding response is still expected.
+    /// Resets the transfer once none of its events are provisional. An outstanding response is still expected.
     pub(super) fn finish(&mut self) {
         let step = std::mem::take(&mut self.step);
         *self = Self::default();

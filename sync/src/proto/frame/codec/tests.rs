@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::*;
 
-/// The log of a hub's profiles, one group each.
+/// Returns the log entries of `count` profiles written at a hub, one group each.
 fn entries(count: usize) -> Vec<(Scope, Entry)> {
     let mut hub = testing::open(MemoryStore::new(), 1, 1);
     testing::carry(&testing::enrolled(&[("hub-eu", 1)], &[]), &mut hub);
@@ -28,7 +28,7 @@ fn pack(entries: &[(Scope, Entry)]) -> Pack {
     Pack::of(entries.iter().map(|(scope, entry)| (scope, entry)))
 }
 
-/// The body as it stands in a frame.
+/// Returns the body as it is sent in a frame.
 fn on_the_wire(body: &EventsBody, keep: bool) -> Vec<u8> {
     [&[body.flags(if keep { Backlog::More } else { Backlog::Drained })], &body.bytes[1..]].concat()
 }
@@ -97,7 +97,7 @@ fn a_bomb_is_refused_by_its_length() {
 }
 
 proptest! {
-    /// Whatever arrives, decoding ends with records or an error.
+    /// Decoding any bytes returns records or an error, without panicking.
     #[test]
     fn arbitrary_bodies_do_no_harm(flags in 0u8..9, body in proptest::collection::vec(any::<u8>(), 0..400)) {
         let bytes = [&[flags], body.as_slice()].concat();

@@ -1,14 +1,14 @@
-//! Questions and answers as they stand on the wire.
+//! Wire format of propagation queries and their responses.
 //!
 //! ```text
-//! question = 0 | place | 0 or 1, namespace, site | after [32]       deliveries
-//!          | 1 | count, places | after namespace, site               reach
-//! answer   = 0 | more | count, peers                                 deliveries
+//! query    = 0 | locator | 0 or 1, namespace, site | after [32]      deliveries
+//!          | 1 | count, locators | after namespace, site             reach
+//! response = 0 | more | count, peers                                 deliveries
 //!          | 1 | more | count, sites                                 reach
 //!          | 2                                                       busy
-//! place    = scope | author [32] | boot [16] | seq varint
-//! peer     = key [32] | kind | flags | heard varint | delivery
-//! site     = namespace | site | flags | wants | holds, unless the flags tell
+//! locator  = scope | author [32] | writer epoch [16] | seq varint
+//! peer     = key [32] | kind | flags | last seen varint | delivery
+//! site     = namespace | site | flags | wants | holds, unless implied by the flags
 //! ```
 
 use driftless_core::event::ChainId;
@@ -21,9 +21,9 @@ use super::{
 use crate::proto::frame::{SCOPE_BYTES_MAX, clip};
 use crate::proto::interest::PeerKind;
 
-/// Longest reason of a close that an answer carries, in bytes.
+/// Maximum length of a session's close reason in a response, in bytes.
 const REASON_BYTES_MAX: usize = 160;
-/// Longest name of a node, a site, a namespace or a region, in bytes.
+/// Maximum length of the name of a node, site, namespace or region, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 
 impl Question {
@@ -86,7 +86,8 @@ impl Answer {
                 for reach in sites {
                     writer.text(&reach.site.0);
                     writer.text(&reach.site.1);
-                    // Most sites hold all that they want, or none of it.
+                    // Most sites store either all or none of the events that they want, which the flags can encode
+                    // alone.
                     let both = reach.wants != reach.holds && reach.holds.any();
                     writer.byte(
                         u8::from(reach.connected) | u8::from(reach.holds.any()) << 1 | u8::from(both) << 2,
@@ -136,7 +137,7 @@ fn decode_reach(reader: &mut Reader<'_>) -> Result<SiteReach, DecodeError> {
     Ok(SiteReach { site, connected: flags & 1 != 0, wants, holds })
 }
 
-/// Bits without the zero bytes at their end.
+/// Encodes a bit set without its trailing zero bytes.
 fn encode_bits(writer: &mut Writer, bits: &Bits) {
     let end = bits.0.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     writer.blob(&bits.0[..end]);
@@ -184,7 +185,7 @@ fn encode_peer(writer: &mut Writer, peer: &PeerDelivery) {
         Delivery::Waiting { events, bytes } => {
             writer.byte(2);
             writer.varint(*events);
-            // Nothing is not written as 0, which would say that it is known.
+            // 0 encodes `None`, so a known size is stored plus one.
             writer.varint(bytes.map_or(0, |bytes| bytes.saturating_add(1)));
         }
         Delivery::NotHere => writer.byte(3),

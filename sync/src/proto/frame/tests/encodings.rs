@@ -34,7 +34,8 @@ fn frames_keep_their_encodings() {
     TABLE.check(rows.into_iter().map(|(name, bytes)| (name, Sent, bytes)));
 }
 
-/// Returns frames whose events are too few for compression. Its bytes may differ between versions of zstd.
+/// Returns event frames that are too small to be compressed, because compressed bytes may differ between versions of
+/// zstd.
 fn events() -> [(&'static str, Vec<u8>); 4] {
     let body = Codec::default().encode(&Pack { plain: vec![1; 30], noise: vec![2; 3] }, &Prefix::default());
     BACKLOGS.map(|backlog| ("events", encode_events(300, &body, backlog)))

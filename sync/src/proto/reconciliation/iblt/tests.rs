@@ -20,7 +20,7 @@ fn sketch(cells: usize, items: impl IntoIterator<Item = Item>) -> Sketch {
     sketch
 }
 
-/// How many cells two sets with `differences` need, of which every other one is theirs.
+/// Returns the number of cells needed to decode `differences` items, half of which are on each side.
 fn cells_needed(seed: u64, differences: u64) -> usize {
     let ours = sketch(4_096, (0..500).chain((1_000..1_000 + differences).step_by(2)).map(|n| item(seed, n)));
     let theirs =
@@ -28,7 +28,7 @@ fn cells_needed(seed: u64, differences: u64) -> usize {
     let mut low = 0;
     let mut high = 4_096;
     while high - low > 1 {
-        // More cells never undo a success but for what a rare cell adds at the end.
+        // Bisection works because more cells almost never make a successful decoding fail.
         let middle = (low + high) / 2;
         match difference(ours.cells(), &theirs.cells()[..middle]) {
             Some(_) => high = middle,
@@ -107,7 +107,7 @@ fn fewer_of_ours_than_of_theirs_tell_nothing() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(driftless_core::testing::cases(64)))]
 
-    /// Whatever two sets are, enough cells give exactly what they do not share.
+    /// For any two sets, enough cells decode exactly their symmetric difference.
     #[test]
     fn any_difference_is_found_exactly(
         seed in any::<u64>(),
@@ -124,8 +124,8 @@ proptest! {
         prop_assert_eq!(found.theirs.into_iter().collect::<BTreeSet<_>>(), only(&theirs, &ours));
     }
 
-    /// Whatever cells a peer makes up, decoding ends, with no more items than cells. Some are made so
-    /// that one item after the other seems to come out of them.
+    /// Decoding terminates on any fabricated cells, with no more items than cells. Some cells are crafted to look pure
+    /// one after another.
     #[test]
     fn cells_that_were_made_up_do_no_harm(
         cells in proptest::collection::vec((any::<u128>(), any::<u32>(), -3i64..4, any::<bool>()), 0..300),

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Acknowledges full windows of a link with a rate and a latency, one after another.
+/// Simulates `rounds` acknowledged full windows on a link with this rate and latency, and returns the final window.
 fn settle(rate: usize, latency_ms: u64, rounds: usize) -> usize {
     let limits = Limits::default();
     let mut flow = Flow::new(&limits, 0);
@@ -77,7 +77,7 @@ fn a_capped_rate_is_kept_to_the_byte() {
                 sent += 777;
             }
         }
-        // Looking often earns no more and no less.
+        // Polling more often does not change the refill.
         flow.wait_until_ms(&limits, now_ms);
     }
     assert!((59_000..=61_100).contains(&sent), "{sent} bytes in a minute");

@@ -1,7 +1,7 @@
-//! Sites that take up and leave applications.
+//! Churn of interest: sites add and remove applications.
 //!
-//! The nodes of a site follow its configuration, each at its own time. So their changes of interest cross on the wire.
-//! A node starts with the scopes that every site has, as an edge does, and adds the others a moment later.
+//! Each node of a site follows its configuration after its own delay, so their changes of interest cross on the wire. A
+//! node starts with the scopes that every site has, as an edge does, and adds the others a moment later.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,10 @@ use crate::sim::report::Broken;
 use crate::sim::work::{NAMESPACE, Release};
 use crate::sim::world::{World, disks, faults, workload};
 
-/// Applications that sites take up and leave.
+/// Applications that sites add and remove.
 const APPS: [&str; 2] = ["crm", "kiosk"];
 
-/// Lets a site take up an application, or leave it.
+/// Adds a random application to a site's interest, or removes it if present.
 pub(super) fn change(world: &mut World) {
     let Some(node) = world.any_running(|node| !node.kind.is_hub()) else { return };
     let Some(site) = world.nodes[node].kind.own_scope() else { return };
@@ -36,7 +36,7 @@ pub(super) fn change(world: &mut World) {
     }
 }
 
-/// Plans that a node takes up the interest of its site: within a round trip, or seconds later.
+/// Schedules a node to adopt its site's interest, either within a round trip or seconds later.
 pub(crate) fn follow_later(world: &mut World, node: NodeId) {
     if world.churn.changes_interest() && !world.nodes[node].kind.is_hub() {
         let ms = if world.random.chance(700) { 100 } else { 2_000 };
@@ -49,7 +49,7 @@ pub(super) fn follow(world: &mut World, node: NodeId, run: u64) -> Result<(), Br
     let (now, interest) = (world.now, wanted(world, node));
     let is_same_run = world.nodes[node].run == run;
     let Some(running) = world.nodes[node].running.as_ref().filter(|_| is_same_run) else { return Ok(()) };
-    // A hub that was restored may have lost what only this node still holds.
+    // A restored hub may have lost events that only this node still stores.
     let mut kept = running.held();
     kept.retain(|scope, _| interest.contains(scope));
     faults::exempt_lost(world, node, &kept);
@@ -63,7 +63,7 @@ pub(super) fn follow(world: &mut World, node: NodeId, run: u64) -> Result<(), Br
     world.carry_out(node, outputs)
 }
 
-/// Returns what a node should want now.
+/// Returns the interest that a node should have now.
 pub(crate) fn wanted(world: &World, node: NodeId) -> Interest {
     let first = &world.nodes[node].first_interest;
     let Some(site) = world.nodes[node].kind.own_scope() else { return first.clone() };
@@ -73,7 +73,8 @@ pub(crate) fn wanted(world: &World, node: NodeId) -> Interest {
     Interest::Scopes(scopes)
 }
 
-/// Returns the scope of a site's entries if this node wants it. It does once all hubs and its whole site know entries.
+/// Returns the scope of a site's entries if this node wants it, which it does once all hubs and all nodes of its site
+/// support entries.
 fn entries_of(world: &World, node: NodeId) -> Option<Scope> {
     let PeerKind::Site { site, .. } = &world.nodes[node].kind else { return None };
     let mut old = world.nodes.iter().filter(|other| other.release == Release::First);

@@ -1,4 +1,4 @@
-//! Machines that are restored, cloned, or switched off for good.
+//! Churn of machines: they are restored, cloned, or switched off permanently.
 
 use driftless_core::event::version_vector::Vector;
 use driftless_core::ids::Boot;
@@ -36,7 +36,8 @@ pub(super) fn restore(world: &mut World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Returns whether another hub knows of a hub. If none did, an empty disk would end the fleet.
+/// Returns whether a hub other than `node` has the first hub's enrolment. Otherwise emptying the disk would destroy the
+/// fleet.
 fn has_another_hub(world: &World, node: NodeId) -> bool {
     let knows = |hub: NodeId| {
         world.replica(hub).is_some_and(|replica| replica.authority().is_enrolled(&world.nodes[0].author()))
@@ -44,7 +45,7 @@ fn has_another_hub(world: &World, node: NodeId) -> bool {
     (0..world.scenario.hubs).any(|hub| hub != node && knows(hub))
 }
 
-/// Writes a snapshot of a disk, and restores it to an empty one. Both must then hold the same.
+/// Exports a snapshot of a disk and imports it into an empty one, checking that both then store the same events.
 fn through_snapshot(
     node: &Node,
     disk: FaultyStore,
@@ -90,7 +91,7 @@ pub(super) fn clone(world: &mut World) {
     retire_later(world, node);
 }
 
-/// Starts a second machine from the memory of an edge. It continues the boot of its original.
+/// Starts a second machine from the memory of an edge, so that it continues the original's writer epoch.
 pub(super) fn fork(world: &mut World) -> Result<(), Broken> {
     let Some(original) = world.any_running(|node| !node.kind.is_hub()) else { return Ok(()) };
     let Some(boot) = world.replica(original).map(|replica| replica.boot()) else { return Ok(()) };
@@ -102,13 +103,13 @@ pub(super) fn fork(world: &mut World) -> Result<(), Broken> {
     world.start_as(node, boot)
 }
 
-/// Plans the end of a machine.
+/// Schedules a machine to be switched off permanently.
 pub(super) fn retire_later(world: &mut World, node: NodeId) {
     world.churn.leaving.insert(node);
     later(world, LEAVING_MS, Step::Retire { node });
 }
 
-/// Switches a machine off for good. What only its disk held is lost.
+/// Switches a machine off permanently. Events stored only on its disk are lost.
 pub(super) fn retire(world: &mut World, node: NodeId) {
     if world.churn.leaving.remove(&node) {
         faults::exempt_lost(world, node, &Held::new());

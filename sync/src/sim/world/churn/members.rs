@@ -1,8 +1,8 @@
-//! Members that come and go while the fleet works.
+//! Churn of membership: nodes join and leave while the fleet works.
 //!
-//! The first hub has the authority's key, and writes each decision. Its disk may go back in time before another hub
-//! has heard. Then it writes the decision again, as an operator would. New machines start at once, and old ones run on
-//! for a while. So both meet hubs that have not heard yet.
+//! The first hub has the authority's key, and writes each decision. If its disk is rolled back before another hub has
+//! received a decision, it writes the decision again, as an operator would. New machines start at once and old ones
+//! keep running for a while, so both meet hubs that have not received the change yet.
 
 use driftless_core::ids::{Author, Boot};
 use driftless_core::name::{Document, Kind, Scope};
@@ -18,19 +18,19 @@ use crate::sim::report::Broken;
 use crate::sim::work::{NAMESPACE, site_name};
 use crate::sim::world::{Happening, World, disks, workload};
 
-/// Time between two looks of the authority at its decisions.
+/// Interval at which the authority checks for lost membership decisions.
 const INSIST_MS: std::ops::Range<u64> = 400..600;
 
-/// A decision of the authority.
+/// A membership change made by the fleet's authority.
 #[derive(Debug, Clone)]
 pub(super) enum Decision {
     Enrol(NodeId),
     Revoke(Author),
-    /// The site's first era ends.
+    /// Decommissions the site, which ends its first era.
     Close(String),
 }
 
-/// Lets a node join a site, replaces a node, or closes a site and opens it again with a new node.
+/// Adds a node to a random site, replaces one of its nodes, or decommissions the site and recreates it with a new node.
 pub(super) fn change(world: &mut World) -> Result<(), Broken> {
     let number = world.random.below(world.scenario.sites as u64) as usize;
     let scope = Scope::site(NAMESPACE, &site_name(number));
@@ -92,13 +92,13 @@ fn decide(world: &mut World, decision: Decision, name: &'static str) {
     world.totals.note_fault(name);
 }
 
-/// Writes the decisions that the first hub lacks, and plans the next look at them.
+/// Rewrites the membership decisions that the first hub lacks, and schedules the next check.
 pub(super) fn insist(world: &mut World) -> Result<(), Broken> {
     later(world, INSIST_MS, Step::Insist);
     write_lost(world)
 }
 
-/// Checks that the first hub holds all decisions.
+/// Checks that the first hub stores all membership decisions.
 pub(crate) fn are_known(world: &World) -> Result<(), Broken> {
     match world.churn.decisions.iter().find(|decision| !is_known(world, decision)) {
         None => Ok(()),
@@ -116,7 +116,7 @@ fn is_known(world: &World, decision: &Decision) -> bool {
     })
 }
 
-/// Writes the decisions that the first hub lacks, in order. A decision that cannot be written yet holds back the rest.
+/// Writes the decisions that the first hub lacks, in order. A decision that cannot be written yet blocks the rest.
 fn write_lost(world: &mut World) -> Result<(), Broken> {
     for decision in world.churn.decisions.clone() {
         if is_known(world, &decision) {
@@ -169,7 +169,7 @@ fn enrol(hub: &mut Replica, kind: &PeerKind, key: Author, time_ms: u64) -> Resul
     }
 }
 
-/// Revokes a key. The events that the hub holds of it stay in effect.
+/// Revokes a key. Its events that the hub already stores stay valid.
 fn revoke(hub: &mut Replica, key: &Author, time_ms: u64) -> Result<(), WriteError> {
     for (number, list) in hub.written_by(key).lists().iter().enumerate() {
         let mut spec = json!(list);

@@ -6,7 +6,7 @@ use crate::sim::network::Partition;
 use crate::sim::node::NodeId;
 use crate::sim::world::{World, faults};
 
-/// Number of the partition that outlasts the faults.
+/// Id of the partition that is not healed with the other faults.
 pub(crate) const LASTING: u64 = 0;
 
 /// Blocks some paths for a while, in one direction or in both.
@@ -24,7 +24,7 @@ pub(super) fn fail(world: &mut World, is_one_way: bool) {
     faults::part(world, Partition::Paths(paths));
 }
 
-/// Leaves each hub only its neighbours in a line, and each edge only one hub.
+/// Partitions the network so that each hub reaches only its neighbours in a line, and each edge only one hub.
 pub(super) fn lay_line(world: &mut World) {
     let hubs = world.scenario.hubs;
     let first = world.random.below(hubs as u64) as usize;

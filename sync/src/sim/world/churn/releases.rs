@@ -1,7 +1,7 @@
-//! Nodes of different releases, which are upgraded one by one.
+//! Churn of releases: nodes run different releases and are upgraded one by one.
 //!
-//! All nodes run this engine. The link makes it look like another release: it rewrites the greeting, and hides the
-//! frames that the first release does not know.
+//! All nodes run this engine. The simulated link emulates other releases by rewriting the handshake and hiding the
+//! frames that the first release does not support.
 
 use driftless_core::capability::Capabilities;
 use driftless_core::event::SCHEMA_VERSION;
@@ -34,7 +34,7 @@ pub(super) fn upgrade_one(world: &mut World) {
     }
 }
 
-/// Upgrades the hubs of the first release, which hold no entries. Edges may keep theirs.
+/// Upgrades the hubs of the first release, which store no entries. Edges may keep their release.
 pub(super) fn upgrade_hubs(world: &mut World) {
     for hub in 0..world.scenario.hubs {
         if world.nodes[hub].release == Release::First {
@@ -75,7 +75,7 @@ pub(super) fn write(world: &mut World) -> Result<(), Broken> {
     }
 }
 
-/// Lets a hub write an event of a newer schema. All nodes must relay it, and none may execute it.
+/// Makes a hub write an event of a newer schema. All nodes must relay it, and none may apply it.
 fn write_newer_schema(world: &mut World, hub: NodeId) -> Result<(), Broken> {
     let record =
         workload::sign_void(world, hub, World::document(Kind::Profile, "base-0"), SCHEMA_VERSION + 1);

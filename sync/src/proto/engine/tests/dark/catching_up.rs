@@ -1,4 +1,4 @@
-//! What a site may apply while a backlog arrives.
+//! Tests of which states a site may apply while it catches up on a backlog.
 
 use driftless_core::capability::Capabilities;
 use driftless_core::name::Document;
@@ -209,7 +209,7 @@ fn filler(world: &mut Table, hub: usize, seed: u64) {
     world.commit(hub);
 }
 
-/// Carries all frames, lets some seconds pass, and returns the values that a node could have applied, in order.
+/// Delivers all frames, advances time by `seconds`, and returns the values that `node` could have applied, in order.
 fn watch(world: &mut Table, node: usize, is_old: bool, seconds: u64) -> Vec<u64> {
     let mut seen = Vec::from_iter(applied(world, node));
     for second in 0..=seconds {
@@ -226,7 +226,7 @@ fn watch(world: &mut Table, node: usize, is_old: bool, seconds: u64) -> Vec<u64>
     seen
 }
 
-/// Carries one frame. With `is_old`, no greeting offers watermarks.
+/// Delivers one frame. With `is_old`, it removes the watermark capability from handshakes.
 fn step(world: &mut Table, is_old: bool) -> bool {
     if let Some((_, Input::Frame { bytes, .. })) = world.waiting.front_mut().filter(|_| is_old)
         && let Ok((number, Frame::Hello(hello))) = frame::decode(bytes)

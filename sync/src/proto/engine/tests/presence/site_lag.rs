@@ -1,4 +1,4 @@
-//! Hubs know of each other's sites whether they are in sync.
+//! Tests that a hub knows whether the sites connected to other hubs are in sync.
 
 use super::*;
 use crate::proto::frame::presence::BEHIND_SITES_MAX;

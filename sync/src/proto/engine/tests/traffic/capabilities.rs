@@ -1,4 +1,4 @@
-//! What a session sends and believes depends on the capabilities of its peer.
+//! Tests that what a session sends and trusts depends on the peer's capabilities.
 
 use super::*;
 use crate::proto::{Delivery, EventPlace, PeerKind};

@@ -1,4 +1,4 @@
-//! When frames leave: single changes at once, bursts together, and acknowledgements before bulk.
+//! Tests of send timing: single changes go immediately, bursts are batched, and acknowledgements precede bulk data.
 
 use super::super::star::{HUB, Star};
 use super::super::*;

@@ -1,7 +1,7 @@
-//! Attacks on the engine, one row each: what a peer with a good certificate sends, and how its session ends.
+//! Table-driven attacks on the engine: what a peer with a valid certificate sends, and how its session ends.
 //!
-//! Whatever it was, the hub shows what it showed before, and another site gets its news as if nothing had
-//! happened. Attacks on the events themselves are in core's `replica::tests::attacks`.
+//! After every attack, the hub's documents are unchanged and another site still receives changes. Attacks on the events
+//! themselves are in core's `replica::tests::attacks`.
 
 use driftless_core::capability::Capabilities;
 use driftless_core::event::ChainId;
@@ -24,7 +24,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// A hub with two sites; a node of one of them has turned bad.
+    /// Creates a hub with two sites, one of which has a compromised node.
     fn set() -> Self {
         let mut world = Table::set();
         let hub = world.hub("hub-eu", HUB_EU, 1);
@@ -36,7 +36,7 @@ impl Stage {
         Self { world, hub, mallory, honest, news: 1 }
     }
 
-    /// The other site is served, and the hub is as it was but for that.
+    /// Asserts that a new write reaches the honest site, and that nothing else has changed at the hub.
     fn goes_on(&mut self, attack: &str) {
         self.news += 1;
         self.world.write(self.hub, Kind::Profile, "base", self.news);
@@ -66,7 +66,8 @@ fn vector(name: &str, vector: Vector, ask: Ask) -> Frame {
     Frame::Vector { scope: scope(name), vector, ask }
 }
 
-/// The session ends, and the reason says this; or it goes on, and nothing came of it.
+/// Expected result of an attack: the session ends with a reason that contains this text, or it continues and the attack
+/// has no effect.
 #[derive(Clone, Copy)]
 enum Expected {
     Ends(&'static str),
@@ -76,7 +77,7 @@ use Expected::*;
 
 type Attack = fn(&Stage) -> Vec<Frame>;
 
-/// The table.
+/// The attacks, each as a name, an expected outcome and a function that builds its frames.
 const ATTACKS: &[(&str, Expected, Attack)] = &[
     ("asks for another tenant's profiles", Ends("is not for"), |_| {
         vec![Frame::Interest { added: vec![(scope("profiles/other"), Held::default())], removed: vec![] }]
@@ -203,7 +204,7 @@ fn one_key_holds_few_sessions_and_names_no_scopes_to_remember() {
     stage.goes_on("a hundred connections");
 }
 
-/// A frame of events as a peer sends it.
+/// Returns an encoded, valid frame of events.
 fn events_frame(stage: &Stage, number: u64) -> Vec<u8> {
     let replica = &stage.world.nodes[stage.honest].replica;
     let profiles = scope("profiles/acme");
@@ -212,7 +213,7 @@ fn events_frame(stage: &Stage, number: u64) -> Vec<u8> {
     frame::encode_events(number, &Codec::default().encode(&pack, &Prefix::default()), Backlog::Drained)
 }
 
-/// Every position of a frame of every kind, with one bit and with all of them the other way.
+/// Corrupts every byte of every kind of frame, once by flipping one bit and once by flipping all.
 #[test]
 fn no_flipped_bit_of_a_frame_panics_or_reaches_anybody() {
     let mut stage = Stage::set();

@@ -1,10 +1,10 @@
-//! A node whose copy runs on as the same run of it, between hubs that meet one copy each.
+//! Tests of forks: two clones of a node continue the same writer epoch, each connected to a different hub.
 
 use super::super::*;
 
 const SITE: &str = "sites/acme/store-1";
 
-/// Two hubs that know each other's events, each with one of two copies of a node that have written apart.
+/// Creates two hubs that are in sync, each then connected to one of two clones of a node whose chains have diverged.
 fn parted(ours: u64, theirs: u64) -> (Table, [usize; 2], [usize; 2]) {
     let mut world = Table::set();
     let hubs = [world.hub("hub-eu", HUB_EU, 1), world.hub("hub-us", HUB_US, 1)];
@@ -70,7 +70,7 @@ fn copies_that_write_while_hubs_are_connected_are_found_at_once() {
         let chain = replica.vector(&scope).iter().find(|(chain, _)| chain.author == own).unwrap().0;
         assert_eq!(replica.authority().fork(&scope, &chain), Some(2), "the copies learn of each other");
     }
-    // Started anew, one of them goes on as another run.
+    // After a restart, one clone continues in a new writer epoch.
     let image = world.nodes[nodes[0]].replica.store().fork();
     world.disconnect(nodes[0], hubs[0], "restart");
     world.nodes[nodes[0]] = Seat::new(kind_of("store-1"), STORE_1, 7, image, edge_interest("store-1"));
@@ -87,7 +87,7 @@ fn copies_that_write_while_hubs_are_connected_are_found_at_once() {
 #[test]
 fn events_on_a_branch_reach_a_hub_that_knew_the_fork_before() {
     let (mut world, hubs, _) = parted(2, 1);
-    // A hub holds the branch of another hub's run, and wrote on what that had made of a profile.
+    // A hub stores one branch of another hub's forked chain, and has edited a profile on top of that branch.
     let third = world.hub("hub-ap", 3, 1);
     world.write(third, Kind::Profile, "base", 1);
     world.connect(third, hubs[0]);
@@ -107,7 +107,7 @@ fn events_on_a_branch_reach_a_hub_that_knew_the_fork_before() {
     assert!(world.shows(hubs[0], Kind::Profile, "base", 3));
     world.write(hubs[0], Kind::Profile, "base", 5);
     world.run();
-    // The second hub hears of the fork from a replica that never saw what the first one built.
+    // The second hub learns of the fork from a replica that never saw the first hub's edit.
     let [one, other] = [third, copy].map(|node| {
         let records = world.records(node, "profiles/acme");
         let second = records.iter().find_map(|bytes| {

@@ -1,4 +1,5 @@
-//! What a node with a stolen key may leave behind: nothing where it may not write, and so much at a time where it may.
+//! Tests of what a node with a stolen key can store: nothing where it has no write access, and only its quota
+//! elsewhere.
 
 use driftless_core::name::Document;
 
@@ -10,7 +11,7 @@ fn profiles() -> Scope {
     "profiles/acme".parse().unwrap()
 }
 
-/// A frame with a profile that a site's node signed, which it can only where it thinks that it is a hub.
+/// Returns a frame with a profile signed by a site's key, made by a replica in which that key is enrolled as a hub.
 fn forged_profile(number: u64) -> Vec<u8> {
     let mut rogue = testing::open(MemoryStore::new(), STORE_1, 66);
     testing::carry(&testing::enrolled(&[("hub-x", STORE_1)], &[]), &mut rogue);
@@ -37,14 +38,14 @@ fn a_forbidden_write_leaves_only_a_note_with_its_author() {
         let number = world.nodes[hub].engine.sessions.get(&session).unwrap().next_received;
         world.input(hub, Input::Frame { session, bytes: forged_profile(number) });
         assert!(world.is_connected(hub, rogue), "the hub goes on with the peer that brought it");
-        // Its own engine knows nothing of the frame, and ends the session over the answer.
+        // The sender's engine did not send the frame, so it treats the response as a violation and ends the session.
         world.run();
     }
     world.connect(rogue, hub);
     assert_eq!(world.nodes[hub].replica.position(), before);
     assert!(world.nodes[hub].replica.vector(&profiles()).is_empty());
     let rows = world.nodes[hub].engine.refused().rows();
-    // Its own engine does not know of the frames, so that its next ones are out of order.
+    // The sender's engine is unaware of the injected frames, so its next frames are out of sequence.
     let row = rows.into_iter().find(|row| row.reason == RefusedFor::NotAllowed).unwrap();
     let author = testing::author(STORE_1);
     assert_eq!((row.times, row.peer.key), (3, author));
@@ -106,7 +107,7 @@ fn only_the_node_that_writes_without_end_is_held_up() {
     }
     world.connect(rogue, hub);
     assert!(!world.is_connected(rogue, hub), "it is not time yet");
-    // What was taken is held by both hubs alike, and others are served.
+    // Both hubs store the same accepted events, and other nodes are still served.
     world.write(honest, Kind::Machine, "store-2.m1", 5);
     world.run();
     world.pass(2_000);
@@ -116,7 +117,7 @@ fn only_the_node_that_writes_without_end_is_held_up() {
         world.shows(hub, Kind::Machine, "store-2.m1", 5)
             && world.shows(other, Kind::Machine, "store-2.m1", 5)
     );
-    // It is a delay and nothing else: hour by hour the rest comes.
+    // The quota only delays: the remaining events arrive hour by hour.
     for _ in 0..10 {
         world.now += HOUR_MS;
         world.connect(rogue, hub);

@@ -1,4 +1,4 @@
-//! Sessions of peers who turn out to be nobody any more.
+//! Tests of sessions with peers that are revoked or lose their enrolment.
 
 use driftless_core::store::MemoryStore;
 use driftless_core::testing::carry;
@@ -8,7 +8,7 @@ use crate::proto::{PeerInfo, RefusedFor};
 
 const NEWCOMER: u16 = 13;
 
-/// The fleet's authority revokes a key, of which nothing stands; the node learns of it.
+/// Revokes `key` as the fleet's authority, keeping none of its events valid, and delivers the revocation to `node`.
 fn revoke(world: &mut Table, node: usize, key: u16) {
     let mut authority = testing::open(MemoryStore::new(), testing::AUTHORITY, 7);
     carry(&world.nodes[node].replica, &mut authority);
@@ -16,7 +16,7 @@ fn revoke(world: &mut Table, node: usize, key: u16) {
     put(&mut authority, Kind::Revocation, "", &format!("r{key}"), json!({ "spec": spec }));
     authority.commit().unwrap();
     carry(&authority, &mut world.nodes[node].replica);
-    // `carry` commits by itself, so the engine has to be told.
+    // `carry` commits directly, so notify the engine of the commit.
     world.input(node, Input::Committed { changed: vec![Scope::fleet()] });
     world.run();
 }

@@ -1,4 +1,4 @@
-//! A revoked hub's key signs a second history, and one hub hears of that first.
+//! Tests in which a revoked hub's key signs a second history that reaches one hub before the valid history does.
 
 use driftless_core::store::MemoryStore;
 
@@ -51,10 +51,10 @@ fn a_hub_that_met_a_second_history_first_gets_back_what_stands() {
         });
         asked.sum::<usize>()
     };
-    // It hears that there are two, and is cut off.
+    // The hub learns of the fork and is then disconnected.
     world.connect(hubs[0], hubs[1]);
     world.disconnect(hubs[0], hubs[1], "partition");
-    // That hub does not have what stands, and asking ends.
+    // That peer lacks the valid events, so the requests stop.
     world.connect(fourth, hubs[1]);
     let asked = ask(&mut world);
     assert!((1..=7).contains(&asked), "{asked}");
