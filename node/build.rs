@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Names the commit of a build outside a Git checkout, and receives the result.
+/// Environment variable with the commit: an input for builds outside a Git checkout, and the output for the crate.
 const VARIABLE: &str = "DRIFTLESS_COMMIT";
 
 fn main() {

@@ -1,9 +1,5 @@
-//! A program of a site that keeps values in its fleet. It counts its starts, and shows those of the site's other nodes.
-//!
-//! Create a token at a hub: `driftless token create --role edge --site store-17 > store-17.token`. Then start the
-//! example: `cargo run --example site_store -- /var/tmp/store-17 store-17.token`.
-//!
-//! Only the first start needs the token and a hub.
+//! An application at a site that stores data in its fleet. It counts its starts, and prints those of the site's other
+//! nodes.
 #![allow(clippy::print_stdout, reason = "the example shows what it does")]
 
 use std::error::Error;
@@ -12,12 +8,12 @@ use driftless::edge::Edge;
 use driftless::store::Counter;
 use serde::{Deserialize, Serialize};
 
-/// What the program keeps of each till.
+/// The entry that the application stores for each till.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Till {
-    /// What its display says.
+    /// Text shown on the till's display.
     pub greeting: String,
-    /// How often it started.
+    /// Number of times that the till has started.
     pub starts: Counter,
 }
 

@@ -1,14 +1,14 @@
 //! The command line.
 //!
-//! [`args`] defines the commands and their options. `commands` runs them, with one module for each group. [`client`]
-//! sends requests to a node, and [`output`] prints the answers.
+//! [`args`] defines the commands and their options, and `commands` runs them, with one module per group. [`client`]
+//! sends requests to a node, and [`output`] prints the responses.
 //!
-//! Commands write results to standard output. Progress, warnings and errors go to standard error. Exit codes follow
-//! kubectl: 0 for success and 1 for an error. Commands that compare return 1 for a difference and 2 for an error.
+//! Results go to standard output; progress, warnings and errors go to standard error. Exit codes follow kubectl: 0 for
+//! success and 1 for an error, except that comparing commands return 1 for a difference and 2 for an error.
 //!
-//! Parsers and printers open no socket. Only functions named for it read files:
-//! [`driftless_format::yaml::read_inputs`] and [`driftless_format::import::open`]. All others take bytes and return
-//! values, so tests of manifests need no node.
+//! Parsers and printers open no sockets, and only [`driftless_format::yaml::read_inputs`] and
+//! [`driftless_format::import::open`] read input files. The rest take bytes and return values, so tests of manifests
+//! need no node.
 
 pub mod args;
 mod arguments;
@@ -63,8 +63,8 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(source) => return report(Failure::io("start", "the program's threads", source)),
     };
-    // The box lets the compiler build the future once for both kinds of runtime. Each further copy takes a quarter of
-    // a megabyte.
+    // Boxing lets the compiler instantiate the future once for both kinds of runtime; each copy adds 250 KB to the
+    // binary.
     let outcome = runtime.block_on(Box::pin(commands::run(cli)));
     // A pending read of standard input must not keep the process alive.
     runtime.shutdown_background();
@@ -74,12 +74,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Answers a completion script. Its words are an unfinished command, which the usual parser would refuse.
+/// Serves a request from a shell completion script. Its arguments are an incomplete command, which the normal parser
+/// would reject.
 fn complete() -> Result<(), Failure> {
     let words = std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()).collect();
     let runtime = runtime(None).map_err(|source| Failure::io("start", "the program's threads", source))?;
     let outcome = runtime.block_on(Box::pin(live::run(command(), words)));
-    // A pending look-up of a host's name must not block the shell.
+    // A pending DNS lookup must not block the shell.
     runtime.shutdown_background();
     outcome
 }
@@ -103,7 +104,7 @@ fn with_dashed_values(command: clap::Command) -> clap::Command {
         .mut_subcommands(with_dashed_values)
 }
 
-/// Refuses an option that took the next option for its value. `--reason --dry-run` must not make the change.
+/// Rejects an option that consumed the next option as its value, so that `--reason --dry-run` does not make the change.
 fn check_values(command: &clap::Command, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
     if let Some((inner, matches)) =
         matches.subcommand().and_then(|(name, matches)| Some((command.find_subcommand(name)?, matches)))
@@ -134,14 +135,14 @@ fn check_values(command: &clap::Command, matches: &clap::ArgMatches) -> Result<(
     Ok(())
 }
 
-/// Returns the shape of the command line. For the options of all commands, an empty variable counts as unset.
+/// Returns the clap definition of the command line. For global options, an empty environment variable counts as unset.
 fn command() -> clap::Command {
     let is_empty = |arg: &Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
     with_dashed_values(Cli::command())
         .mut_args(|arg| if is_empty(&arg) { arg.env(Resettable::Reset) } else { arg })
 }
 
-/// Prints the help, or the error in the arguments. A call without arguments prints the help.
+/// Prints the help or the argument error, and returns the exit code. A call without arguments prints the help.
 fn not_understood(error: &clap::Error) -> ExitCode {
     if std::env::args_os().len() < 2 {
         // A closed standard output leaves no way to report the failure, so the result is ignored.
@@ -168,7 +169,7 @@ fn runtime(command: Option<&Command>) -> std::io::Result<tokio::runtime::Runtime
         Some(Command::Hub(_) | Command::Edge(_)) => tokio::runtime::Builder::new_multi_thread(),
         _ => tokio::runtime::Builder::new_current_thread(),
     };
-    // An edge has little to do at once. Each change would wake further workers for nothing.
+    // An edge has little concurrent work, and each change would wake additional workers needlessly.
     if matches!(command, Some(Command::Edge(_))) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         threads.worker_threads(1);
     }

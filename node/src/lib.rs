@@ -1,9 +1,30 @@
-//! The crate offers Driftless as a library: an edge within a program, the daemons, and the command line.
+//! Driftless as a library: an embeddable edge, the hub and edge daemons, and the command line.
 //!
-//! [`edge::Edge`] is a site's node that runs inside another program. [`store`] keeps values of the program's own. [`daemon`] runs hubs and edges as processes.
-//! [`cluster`] runs a site's Kubernetes cluster.
-//! [`content`] keeps the files of releases, [`api`] answers clients, and [`cli`] is the command line. All of them use [`identity`] for keys and
-//! certificates. The crate `driftless-core` holds the replica, and `driftless-sync` the protocol.
+//! Driftless is an event-sourced state store for fleets of hubs (in data centres) and edges (at sites). A replica is a
+//! set of immutable, signed events; replicas synchronise by set union using version vectors, and documents are CRDTs of
+//! multi-value registers projected from those events.
+//!
+//! A write is durable on the local disk when it returns, and replicates asynchronously. Every node serves reads and
+//! writes while partitioned, and replicas with the same events show the same state. There is no consensus, so Driftless
+//! offers neither linearizable reads nor fleet-wide uniqueness.
+//!
+//! The supported API:
+//!
+//! - [`edge::Edge`] runs a site's node inside another program, and [`store`] keeps that program's own data.
+//! - [`daemon`] runs hubs and edges, and [`cluster`] reconciles a site's Kubernetes cluster.
+//! - [`content`] stores the blobs of releases, [`api`] is the HTTP API, and [`cli`] is the command line.
+//! - [`identity`] manages keys, certificates and tokens for all of them.
+//!
+//! The replica is in the crate `driftless-core`, and the replication protocol in `driftless-sync`.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), driftless::edge::EdgeError> {
+//! let builder = driftless::edge::Edge::builder().data_dir("/var/lib/till");
+//! let edge = builder.token_file("/etc/till/join.token").start().await?;
+//! println!("{:?}", *edge.config().borrow());
+//! edge.stop().await
+//! # }
+//! ```
 
 pub mod cli;
 pub mod telemetry;
@@ -24,7 +45,7 @@ pub use driftless_fleet::{desired, inputs};
 #[doc(hidden)]
 pub use driftless_format::config as formats;
 
-/// Types of the answers that hubs give about events, under their path of the first release.
+/// Types of the hubs' responses to delivery queries, re-exported under their path from the first release.
 #[doc(hidden)]
 pub mod convergence {
     pub use driftless_daemon::ConvergenceError;

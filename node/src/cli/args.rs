@@ -1,4 +1,5 @@
-//! The shape of the command line. Each command defines its own arguments in its module below `cli::commands`.
+//! The top-level definition of the command line. Each command defines its arguments in its module under
+//! `cli::commands`.
 
 pub use crate::cli::arguments::{Files, Global, Intent, Limit, Removal};
 
@@ -17,7 +18,7 @@ use super::commands::resources::{apply, create, delete, describe, diff, edit, ex
 use super::commands::{catalog, entries, registry};
 use super::demo;
 
-/// State for fleets of hubs and edges: each node serves reads and writes, also while it is cut off
+/// Replicated state for fleets of hubs and edges: every node serves reads and writes, even while disconnected
 #[derive(Debug, Parser)]
 #[command(name = "driftless", version, about, after_help = EXAMPLES, max_term_width = 110)]
 pub struct Cli {
@@ -44,7 +45,7 @@ DRIFTLESS_DATA_DIR); without both the local node's, in $XDG_STATE_HOME/driftless
 /var/lib/driftless; without a local node the files of KUBECONFIG.
 Exit codes: 0; 1 for an error; of diff, compare, verify and fsck 1 if something differs, 2 for an error.";
 
-/// The commands.
+/// The subcommands of `driftless`.
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "each is documented where its arguments are")]
 pub enum Command {

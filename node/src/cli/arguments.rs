@@ -10,10 +10,10 @@ use crate::telemetry::LogFormat;
 /// Options that every command takes.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Global {
-    /// The data directory of the node to talk to
+    /// Data directory of the node to connect to
     #[arg(long, global = true, value_name = "DIR", env = "DRIFTLESS_DATA_DIR", help_heading = "Which node")]
     pub data_dir: Option<PathBuf>,
-    /// A kubeconfig with the node's address and credentials, or several as in a:b
+    /// Kubeconfig with the node's address and credentials; separate several with a colon
     #[arg(
         long,
         global = true,
@@ -22,10 +22,10 @@ pub struct Global {
         help_heading = "Which node"
     )]
     pub kubeconfig: Option<PathBuf>,
-    /// The context of the kubeconfig to use, instead of its current one
+    /// Kubeconfig context to use instead of the current one
     #[arg(long, global = true, value_name = "NAME", env = "DRIFTLESS_CONTEXT", help_heading = "Which node")]
     pub context: Option<String>,
-    /// Another address to use with these credentials
+    /// API address to use instead of the one in the kubeconfig
     #[arg(
         long,
         short = 's',
@@ -35,7 +35,7 @@ pub struct Global {
         help_heading = "Which node"
     )]
     pub server: Option<String>,
-    /// The namespace; by default the one of the context
+    /// Namespace to use instead of the context's
     #[arg(
         long,
         short,
@@ -68,13 +68,13 @@ pub struct Files {
     pub recursive: bool,
 }
 
-/// The reason for a change, and whether to make it.
+/// The `--reason` and `--dry-run` options of commands that write.
 #[derive(Debug, Clone, Args)]
 pub struct Intent {
     /// The reason for the change; `history` and `why` show it
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Let the node check the change and report its effect, without making it
+    /// Validate the change at the node and report its effect, without making it
     #[arg(
         long,
         value_name = "server|none",
@@ -87,12 +87,13 @@ pub struct Intent {
     pub dry_run: String,
 }
 
-/// The number of sites that a change may affect.
+/// The options that limit how many sites a change may affect.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Limit {
-    /// Refuse a change to the desired configuration of more sites than this; a percentage allows at least 10 sites
+    /// Refuse the change if it alters the desired configuration of more sites than this; a percentage allows at least
+    /// 10 sites
     ///
-    /// A number also passes the namespace's limit, which `driftless limit` shows.
+    /// A number also overrides the namespace's limit, which `driftless limit` shows.
     #[arg(long, value_name = "NUMBER|PERCENT", default_value = "25%")]
     pub max_sites: String,
     /// Change as many sites as the namespace allows, without asking for confirmation
@@ -120,7 +121,7 @@ impl Limit {
         path.with_parameter(self.max_sites())
     }
 
-    /// Returns the query parameter. With `--yes`, a number only passes the namespace's limit.
+    /// Returns the query parameter for the limit. With `--yes`, a number only overrides the namespace's limit.
     pub(super) fn max_sites(&self) -> Option<Parameter<'_>> {
         match self.yes {
             false => Some(("maxSites", &self.max_sites)),
@@ -140,7 +141,7 @@ impl Intent {
         (self.dry_run == "server").then_some("All")
     }
 
-    /// Returns the words that a command prints after its result in a dry run.
+    /// Returns the suffix that marks a printed result as a dry run; empty otherwise.
     pub(super) fn suffix(&self) -> &'static str {
         if self.dry_run().is_some() { " (server dry run)" } else { "" }
     }

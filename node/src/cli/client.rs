@@ -1,14 +1,11 @@
-//! The client talks to a node over HTTP/1.1 and TLS, with the credentials of a kubeconfig.
+//! The HTTP/1.1 and TLS client for a node's API, authenticated by a kubeconfig.
 //!
-//! The client keeps open connections and reuses them, so consecutive requests share one. A reused connection may turn
-//! out to be closed. The client then repeats a request if it was never sent, or if it only reads. It never repeats a
-//! write that the node may have received.
+//! Connections are pooled. If a reused connection turns out to be closed, the client retries a request that was never
+//! sent or that only reads. It never retries a write that the node may have received. When a busy node responds with
+//! `Retry-After`, the client waits and retries, as Kubernetes clients do.
 //!
-//! A busy node can refuse and name a time to retry (`Retry-After`). The client then waits and asks again, as
-//! Kubernetes clients do.
-//!
-//! `hyper_util::client::legacy` also pools connections. It repeats no read that was sent, and takes no address with a
-//! zone. With the connector that it needs, it would take more code than the few lines here.
+//! The pool of `hyper_util::client::legacy` is not used because it does not retry reads that were sent, does not accept
+//! IPv6 zone ids, and would need more code for its connector than this pool has.
 
 mod answer;
 pub(super) mod context;
@@ -48,27 +45,27 @@ pub use json_lines::Lines;
 pub use route::{Proxy, Route};
 pub use transfer::Download;
 
-/// Longest wait for a connection.
+/// Timeout for the TCP connection and TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for an answer, unless the request sets its own.
+/// Default timeout for a complete response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Most retries after answers with `Retry-After`.
+/// Maximum number of retries after responses with `Retry-After`.
 const COME_BACKS_MAX: usize = 10;
-/// Longest `Retry-After` that the client follows. It returns a refusal with a longer one to the caller.
+/// Longest `Retry-After` that the client waits for; a longer one is returned to the caller as an error.
 const COME_BACK_AFTER_MAX: Duration = Duration::from_secs(5);
-/// Largest answer, in bytes.
+/// Maximum size of a response body, in bytes.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
-/// Longest wait for the start of a streamed answer. A node may first verify a large blob.
+/// Timeout for the start of a streamed response. It is long because the node may first verify a large blob.
 const STREAM_START_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of warnings that a client remembers, so as not to repeat them.
 const WARNINGS_MAX: usize = 1_024;
-/// The `Accept` header that prefers a table, and takes plain objects where the node has no table.
+/// The `Accept` header that prefers a Kubernetes Table, and falls back to plain objects.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
 /// The body of a request, sent whole or streamed.
 type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 type Sender = SendRequest<Body>;
-/// Status, headers and body of an answer.
+/// Status, headers and complete body of a response.
 type Whole = (StatusCode, HeaderMap, Bytes);
 
 /// The reason why a request failed.
@@ -79,7 +76,7 @@ pub enum ClientError {
     Url {
         /// The URL as given.
         url: String,
-        /// The fault in it.
+        /// What is wrong with the URL.
         why: &'static str,
     },
     /// The credentials are unusable. Nothing was sent.
@@ -87,7 +84,7 @@ pub enum ClientError {
     Credentials {
         /// The URL of the API.
         server: String,
-        /// The fault in them.
+        /// The error from building the TLS configuration.
         source: TlsError,
     },
     /// No node listens at the address, or its certificate is not trusted. Nothing was sent.
@@ -98,7 +95,7 @@ pub enum ClientError {
         /// The system's error, and advice.
         why: String,
     },
-    /// The connection broke. The node may or may not have done a pending write.
+    /// The connection broke. A write may or may not have been applied.
     #[error("the connection to {server} broke: {why}{doubt}")]
     Broken {
         /// The URL of the API.
@@ -108,7 +105,7 @@ pub enum ClientError {
         /// A hint that the outcome of a write is unknown; empty for reads.
         doubt: &'static str,
     },
-    /// No answer came in time. The node may or may not have done a pending write.
+    /// The response timed out. A write may or may not have been applied.
     #[error("no answer from {server} within {seconds} s{doubt}")]
     Late {
         /// The URL of the API.
@@ -118,7 +115,7 @@ pub enum ClientError {
         /// A hint that the outcome of a write is unknown; empty for reads.
         doubt: &'static str,
     },
-    /// The answer is not JSON. The node may have done the request.
+    /// The response is not JSON. The node may have executed the request.
     #[error("the answer of {server} is not JSON: {why}; is it a node's API?")]
     NotJson {
         /// The URL of the API.
@@ -126,14 +123,14 @@ pub enum ClientError {
         /// The parser's error.
         why: String,
     },
-    /// The node refused. Nothing was changed.
+    /// The node responded with an error status. Nothing was changed.
     #[error("{0}")]
     Refused(Box<Refusal>),
 }
 
 const WRITE_DOUBT: &str = "; the node may have made the change: check, and repeat it if it did not";
 
-/// A request to a node.
+/// An HTTP request to a node's API.
 #[derive(Debug, Clone)]
 pub struct Ask<'a> {
     method: Method,
@@ -144,43 +141,43 @@ pub struct Ask<'a> {
 }
 
 impl<'a> Ask<'a> {
-    /// Makes a request that reads.
+    /// Creates a GET request.
     pub fn get(path: &'a str) -> Self {
         Self { method: Method::GET, path, body: None, as_table: false, timeout: Some(ANSWER_TIMEOUT) }
     }
 
-    /// Makes a request that sends JSON.
+    /// Creates a request with a JSON body.
     pub fn send(method: Method, path: &'a str, body: &Value) -> Self {
         Self::send_as(method, path, "application/json", body)
     }
 
-    /// Makes a request that sends JSON with its own media type, such as a patch.
+    /// Creates a request with a JSON body of the given media type, such as a patch.
     pub fn send_as(method: Method, path: &'a str, media_type: &'static str, body: &Value) -> Self {
         let body = Some((media_type, Bytes::from(body.to_string())));
         Self { method, body, ..Self::get(path) }
     }
 
-    /// Makes a request that puts bytes as they are.
+    /// Creates a PUT request with a raw body.
     pub(super) fn put(path: &'a str, media_type: &'static str, bytes: Vec<u8>) -> Self {
         Self { method: Method::PUT, body: Some((media_type, bytes.into())), ..Self::get(path) }
     }
 
-    /// Makes a request that reads only headers.
+    /// Creates a HEAD request.
     pub(super) fn head(path: &'a str) -> Self {
         Self { method: Method::HEAD, ..Self::get(path) }
     }
 
-    /// Makes a request that deletes.
+    /// Creates a DELETE request.
     pub fn delete(path: &'a str) -> Self {
         Self { method: Method::DELETE, ..Self::get(path) }
     }
 
-    /// Sets whether the client prefers a table.
+    /// Sets whether to request the response as a Kubernetes Table.
     pub fn as_table(self, as_table: bool) -> Self {
         Self { as_table, ..self }
     }
 
-    /// Limits the wait for the answer.
+    /// Sets the timeout for the response.
     pub fn within(self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self }
     }
@@ -209,10 +206,11 @@ pub struct Client {
     route: Route,
     tls: Arc<rustls::ClientConfig>,
     token: Option<HeaderValue>,
-    /// Whether the client sends the token to hubs only. A tampered edge could use it at a hub.
+    /// Whether the token is restricted to hubs, and so must not be sent to an edge, which could misuse it if
+    /// compromised.
     is_for_hubs: bool,
     idle: Mutex<Vec<Sender>>,
-    /// The warnings about reads that were printed. Each page of a list and each poll repeats them.
+    /// Warnings from reads that were already printed, since every page of a list and every poll repeats them.
     warned: Mutex<BTreeSet<String>>,
 }
 
@@ -222,7 +220,7 @@ impl Client {
         Self::through(config, Route::default())
     }
 
-    /// Makes a client as [`Client::new`] does, which reaches the node by a route.
+    /// Creates a client like [`Self::new`] that connects through `route`, for example a proxy.
     pub fn through(config: &ClientConfig, route: Route) -> Result<Self, ClientError> {
         let endpoint = Endpoint::parse(&config.server)?;
         let credentials = |source| ClientError::Credentials { server: config.server.clone(), source };
@@ -249,12 +247,12 @@ impl Client {
         })
     }
 
-    /// Returns the full URL for an address.
+    /// Normalises an address such as `HOST:PORT` to a full `https` URL.
     pub fn address(text: &str) -> Result<String, ClientError> {
         Ok(Endpoint::parse(text)?.url().to_owned())
     }
 
-    /// Returns whether an address is reachable from its own machine only.
+    /// Returns whether an address is `localhost` or a loopback address.
     pub fn is_local(address: &str) -> bool {
         Endpoint::parse(address).is_ok_and(|endpoint| endpoint.is_local())
     }
@@ -264,17 +262,17 @@ impl Client {
         self.endpoint.url()
     }
 
-    /// Sends a request and returns the answer's JSON.
+    /// Sends a request and returns the JSON body of the response.
     pub async fn json(&self, ask: Ask<'_>) -> Result<Value, ClientError> {
         Ok(self.answer(ask).await?.value)
     }
 
-    /// Sends a request and returns the answer's JSON with its status and headers.
+    /// Sends a request and returns the JSON body of the response with its status and headers.
     pub async fn answer(&self, ask: Ask<'_>) -> Result<Answer, ClientError> {
         self.answer_telling(ask, &|_| true).await
     }
 
-    /// Does as [`Client::answer`], and prints only some of the node's warnings.
+    /// Like [`Self::answer`], but prints only those of the node's warnings that `should_print` accepts.
     pub(in crate::cli) async fn answer_telling(
         &self,
         ask: Ask<'_>,
@@ -299,7 +297,7 @@ impl Client {
         });
     }
 
-    /// Sends a request and returns the answer's text.
+    /// Sends a request and returns the response body as text.
     pub async fn text(&self, ask: Ask<'_>) -> Result<String, ClientError> {
         let (status, _, bytes) = self.bytes(ask).await?;
         if status.is_success() {
@@ -340,7 +338,7 @@ impl Client {
         Ok(Lines::new(self.server().to_owned(), body, sender))
     }
 
-    /// Sends a request, and returns the unread body of a successful answer with its connection.
+    /// Sends a request, and returns the unread body of a successful response with its connection.
     async fn stream(&self, ask: Ask<'_>) -> Result<(Incoming, Sender), ClientError> {
         let started = async {
             let (response, sender) = self.exchange(ask).await?;
@@ -357,7 +355,7 @@ impl Client {
         tokio::time::timeout(STREAM_START_TIMEOUT, started).await.unwrap_or(Err(late))
     }
 
-    /// Reads a whole body, up to [`ANSWER_BYTES_MAX`].
+    /// Reads a whole response body, up to [`RESPONSE_BYTES_MAX`].
     async fn collect(&self, body: Incoming, doubt: &'static str) -> Result<Bytes, ClientError> {
         let too_large = || {
             self.broken(
@@ -432,7 +430,7 @@ impl Client {
         request.body(body).expect("paths are encoded, and headers checked, before they come here")
     }
 
-    /// Returns a client of the same node that shows no credential.
+    /// Returns a client for the same node that presents no credentials.
     pub(super) fn anonymous(&self) -> Self {
         let mut tls = rustls::ClientConfig::clone(&self.tls);
         tls.client_auth_cert_resolver = Arc::new(NoCertificate);
@@ -447,12 +445,13 @@ impl Client {
         }
     }
 
-    /// Returns a path behind the prefix of the server's address.
+    /// Prefixes an API path with the base path of the server's URL.
     pub(super) fn path(&self, path: &str) -> String {
         self.endpoint.path(path)
     }
 
-    /// Connects to the node, and verifies it.
+    /// Opens a TLS connection to the node and verifies its certificate. Refuses an edge if the token is restricted to
+    /// hubs.
     pub(super) async fn open_tls(
         &self,
     ) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>, ClientError> {
@@ -519,14 +518,14 @@ fn whole(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Returns the pause that a refusal asks for before a retry; `None` without one, or if it is too long.
+/// Returns the `Retry-After` delay of a 429 or 503 response, or `None` if it is missing or too long.
 fn come_back_after((status, headers, _): &Whole) -> Option<Duration> {
     let may_come_back = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(status);
     let seconds = headers.get(RETRY_AFTER).filter(|_| may_come_back)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds)).filter(|pause| *pause <= COME_BACK_AFTER_MAX)
 }
 
-/// Returns what may help after a failed handshake.
+/// Returns a troubleshooting hint for a failed TLS handshake.
 fn advice(error: &std::io::Error) -> &'static str {
     use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
     match error.get_ref().and_then(|error| error.downcast_ref()) {

@@ -20,7 +20,7 @@ use super::data_dir::data_dir;
 use super::failure::Failure;
 use super::manifest::ownership;
 
-/// The exit code for an error in commands that return 1 for a difference.
+/// Exit code for an error in comparing commands, which use 1 for a difference.
 pub(super) const TROUBLE: u8 = 2;
 
 /// Runs a command and returns its exit code.
@@ -31,7 +31,7 @@ pub(super) async fn run(cli: Cli) -> Result<u8, Failure> {
     }
 }
 
-/// Returns the data directory that a command changes itself, without asking the node.
+/// Returns the data directory that a command modifies directly rather than through the node's API.
 fn changed_directory(Cli { global, command }: &Cli) -> Option<PathBuf> {
     let is_changed = match command {
         Command::Fsck(operations::fsck::Fsck { dir: Some(dir), .. }) => return Some(dir.clone()),

@@ -1,4 +1,4 @@
-//! Answers of a node: JSON, or a `Status` with the reason for a refusal.
+//! Responses of a node: JSON on success, or a Kubernetes `Status` with the reason for an error.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::ClientError;
 
-/// A successful answer.
+/// A successful response from a node's API.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// The HTTP status. The code 201 means that the node created the resource.
@@ -19,19 +19,19 @@ pub struct Answer {
     pub value: Value,
 }
 
-/// A node's refusal, read from its `Status`.
+/// An error response from a node's API, parsed from its Kubernetes `Status`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// The HTTP status.
     pub code: u16,
-    /// The reason, a word defined by `meta/v1`; empty if the answer was no `Status`.
+    /// The `meta/v1` status reason, such as `NotFound`; empty if the body was not a `Status`.
     pub reason: String,
-    /// The message for people.
+    /// The human-readable message.
     pub message: String,
 }
 
 impl Answer {
-    /// Reads an answer. Any status other than success becomes a refusal.
+    /// Parses a response. Any non-success status becomes an error.
     pub(super) fn read(
         server: &str,
         status: StatusCode,
@@ -52,7 +52,7 @@ impl Answer {
 }
 
 impl Refusal {
-    /// Reads a refusal, even if its body is no `Status`.
+    /// Parses an error response, even if its body is not a `Status`.
     pub(super) fn read(status: StatusCode, bytes: &[u8]) -> Self {
         let body: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let text = |key: &str| body[key].as_str().map(str::to_owned);
@@ -77,7 +77,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Passes on the texts of `Warning` headers (RFC 7234, code 299), as Kubernetes servers send them.
+/// Calls `take` with the text of each `Warning` header (RFC 7234, code 299), as Kubernetes servers send them.
 pub(super) fn warnings(headers: &HeaderMap, take: &mut dyn FnMut(&str)) {
     for value in headers.get_all(WARNING) {
         let text = String::from_utf8_lossy(value.as_bytes());

@@ -1,4 +1,4 @@
-//! The session chooses the node, the credentials and the namespace for a command.
+//! Selection of the node, credentials and namespace for a command, with helpers for common requests.
 
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ const PAGES_MAX: usize = 2_000;
 pub(in crate::cli) struct Session {
     /// The client.
     pub(in crate::cli) client: Client,
-    /// The namespace of resources that name none.
+    /// Default namespace for resources that do not specify one.
     pub(in crate::cli) namespace: String,
 }
 
@@ -40,8 +40,7 @@ impl Session {
         Ok(self.client.json(Ask::get(path.as_str())).await?)
     }
 
-    /// Reads a path for the whole fleet. A caller without the right to that gets the answer for the session's
-    /// namespace.
+    /// GETs a path fleet-wide. If that is forbidden, retries it for the session's namespace only.
     pub(in crate::cli) async fn get_within_reach(&self, path: Query) -> Result<Value, Failure> {
         match self.get(&path).await {
             Err(failure) if failure.is_forbidden() => {
@@ -79,8 +78,8 @@ impl Session {
 
     /// Reads a whole collection, as a list or a table.
     ///
-    /// The client reads it page by page, so a node never holds the answer for a whole fleet. The result carries the
-    /// first page's version. A watch from that version reports every later change.
+    /// The request is paginated, so the node never buffers the response for a whole fleet. The result has the first
+    /// page's resource version, and a watch from that version reports every later change.
     pub(in crate::cli) async fn list(&self, path: &Query, as_table: bool) -> Result<Value, Failure> {
         self.list_with(path, as_table, Some).await
     }
@@ -121,7 +120,7 @@ impl Session {
     }
 }
 
-/// Removes the token for the next page from a page and returns it. It also removes the count of remaining items.
+/// Removes and returns a page's `continue` token, and also removes its `remainingItemCount`.
 fn next_page(page: &mut Value) -> Option<String> {
     let metadata = page.get_mut("metadata")?.as_object_mut()?;
     metadata.remove("remainingItemCount");

@@ -39,7 +39,7 @@ impl Endpoint {
             None => 443,
         };
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        // A URL writes the sign before a zone as `%25`.
+        // URLs percent-encode the `%` before an IPv6 zone id as `%25`.
         let host = host.replacen("%25", "%", 1);
         if host.is_empty() {
             return Err(wrong("it has no host; write https://HOST:PORT"));
@@ -60,12 +60,12 @@ impl Endpoint {
         self.port
     }
 
-    /// Returns the host without the zone, which means something on this machine alone.
+    /// Returns the host without its IPv6 zone id, which is meaningful only on this machine.
     pub(super) fn server_name(&self) -> &str {
         self.host.split('%').next().unwrap_or_default()
     }
 
-    /// Returns host and port as a request names them.
+    /// Returns the host and port as they appear in the `Host` header.
     pub(super) fn authority(&self) -> String {
         authority_of(self.server_name(), self.port)
     }

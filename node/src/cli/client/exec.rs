@@ -1,6 +1,6 @@
-//! Credentials that a program issues, as a kubeconfig names it under `exec`.
+//! Exec credential plugins, configured under `exec` in a kubeconfig.
 //!
-//! The protocol is that of `client.authentication.k8s.io`. The program gets `KUBERNETES_EXEC_INFO`, and prints an
+//! The protocol is `client.authentication.k8s.io`: the plugin receives `KUBERNETES_EXEC_INFO`, and prints an
 //! `ExecCredential`.
 
 use std::io::IsTerminal as _;
@@ -13,7 +13,8 @@ const VERSIONS: [&str; 2] = ["client.authentication.k8s.io/v1", "client.authenti
 /// Maximum size of the program's output, in bytes.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// Runs the program and returns the `status` of its answer. `cluster` is the kubeconfig's entry for the node.
+/// Runs the credential plugin and returns the `status` of its `ExecCredential`. `cluster` is the kubeconfig's entry for
+/// the node.
 pub(super) fn issue(exec: &Value, cluster: &Value) -> Result<Value, String> {
     let version = exec["apiVersion"].as_str().unwrap_or_default();
     if !VERSIONS.contains(&version) {

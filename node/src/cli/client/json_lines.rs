@@ -9,12 +9,12 @@ use super::{ClientError, Sender};
 /// Longest line, in bytes.
 const LINE_BYTES_MAX: usize = 64 << 20;
 
-/// The lines of a streamed answer.
+/// A streamed response, read as one JSON value per line.
 pub struct Lines {
     server: String,
     body: Incoming,
     held: Vec<u8>,
-    /// The length of the part of `held` that is known to have no line end.
+    /// Length of the prefix of `buffer` that is known to contain no newline.
     searched: usize,
     _connection: Sender,
 }

@@ -1,6 +1,6 @@
-//! The kubeconfigs that a command uses, and the credentials in them.
+//! Loading of kubeconfigs and the credentials in them.
 //!
-//! kubectl reads these files in the same way: several files count as one, and paths in a file are relative to it.
+//! As in kubectl, several files are merged, and paths in a file are relative to that file.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,8 @@ use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 
-/// Fields that the command line refuses, because it would act otherwise than the file says.
+/// Unsupported kubeconfig fields as (section, key, explanation). They are rejected because ignoring them would
+/// contradict the file.
 const REFUSED: [(&str, &str, &str); 8] = [
     (
         "cluster",
@@ -34,14 +35,14 @@ const REFUSED: [(&str, &str, &str); 8] = [
 ];
 const AS_THEMSELVES: &str = "callers act as themselves; use the credentials of that user";
 
-/// Reads the kubeconfigs that the options and the environment select, as one.
+/// Loads and merges the kubeconfigs that the options and the environment select.
 pub(in crate::cli) fn in_use(global: &Global) -> Result<Value, Failure> {
     let own = data_dir(global).join(ADMIN_KUBECONFIG);
     let others = std::env::var_os("KUBECONFIG").unwrap_or_default();
     read_all(&chosen(global, own, Path::new(&others))?)
 }
 
-/// Chooses among the given files, the one of the local node, and those that kubectl would use.
+/// Selects the kubeconfig files: `--kubeconfig`, else the local node's (`own`), else those in `KUBECONFIG` (`others`).
 fn chosen(global: &Global, own: PathBuf, others: &Path) -> Result<Vec<PathBuf>, Failure> {
     if let Some(listed) = &global.kubeconfig {
         let files = existing_files(listed);
@@ -64,7 +65,7 @@ fn chosen(global: &Global, own: PathBuf, others: &Path) -> Result<Vec<PathBuf>, 
     Ok(others)
 }
 
-/// Returns the files of a list such as `a:b`, without missing ones. A path that exists as a whole is no list.
+/// Splits a list such as `a:b` and returns the files that exist. A path that exists as given is not split.
 fn existing_files(listed: &Path) -> Vec<PathBuf> {
     if listed.exists() {
         return vec![listed.to_owned()];
@@ -72,7 +73,7 @@ fn existing_files(listed: &Path) -> Vec<PathBuf> {
     std::env::split_paths(listed).filter(|path| path.exists()).collect()
 }
 
-/// Reads files as one. The first file wins that has an entry of some name, or a current context.
+/// Merges kubeconfig files. For each entry name and for the current context, the first file that sets it wins.
 fn read_all(files: &[PathBuf]) -> Result<Value, Failure> {
     let mut merged = Value::Null;
     for file in files {
@@ -100,7 +101,7 @@ fn read_all(files: &[PathBuf]) -> Result<Value, Failure> {
     Ok(merged)
 }
 
-/// Reads a kubeconfig, which people may write in any style of YAML.
+/// Reads one kubeconfig with the lenient YAML parser, since users may write any style.
 pub(in crate::cli) fn read_yaml(path: &Path) -> Result<Value, Failure> {
     let shown = path.display().to_string();
     let bytes = limit::read_file(path, FILE_BYTES_MAX)
@@ -136,7 +137,7 @@ fn resolve_paths(config: &mut Value, base: &Path) {
     }
 }
 
-/// Returns the credentials of a context, and the way to its node. `server` replaces the address of the node.
+/// Returns a context's credentials and the route to its node. `server` overrides the node's address.
 pub(in crate::cli) fn credentials(
     mut config: Value,
     context: Option<&str>,
@@ -148,7 +149,7 @@ pub(in crate::cli) fn credentials(
     let mut cluster = entry(&mut config, "cluster", text("cluster")).cloned().unwrap_or_default();
     refuse(&cluster, "cluster", text("cluster"))?;
     if let Some(server) = server {
-        // The name belongs to the address in the file.
+        // The file's `tls-server-name` applies only to the file's address.
         cluster["server"] = json!(server);
         cluster["tls-server-name"] = Value::Null;
     }
@@ -166,7 +167,7 @@ pub(in crate::cli) fn credentials(
     Ok((access, Route { server_name, proxy }))
 }
 
-/// Replaces `tokenFile` and `exec` by what they yield.
+/// Resolves a user's `tokenFile` and `exec` into a token or client certificate.
 fn complete(user: &mut Value, name: &str, cluster: &Value) -> Result<(), Failure> {
     if let Some(path) = user["tokenFile"].as_str().filter(|path| !path.is_empty()) {
         let token =
@@ -198,7 +199,7 @@ fn complete(user: &mut Value, name: &str, cluster: &Value) -> Result<(), Failure
     Ok(())
 }
 
-/// Returns a cluster with its root in place of the path to it, as programs under `exec` expect it.
+/// Returns a cluster entry with its CA certificate inlined instead of a path, as exec plugins expect.
 fn with_authority(cluster: &Value) -> Result<Value, Failure> {
     let mut cluster = cluster.clone();
     let Some(fields) = cluster.as_object_mut() else { return Ok(cluster) };

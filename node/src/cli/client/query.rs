@@ -4,7 +4,7 @@ use crate::cli::failure::Failure;
 
 use std::fmt::Write as _;
 
-/// A path under construction: first its segments, then its parameters.
+/// Builder for a percent-encoded request path with its query string. Segments must be added before parameters.
 #[derive(Debug, Clone)]
 pub(in crate::cli) struct Query {
     text: String,
@@ -49,7 +49,7 @@ impl Query {
         parameter.into_iter().fold(self, |query, (name, value)| query.with(name, value))
     }
 
-    /// Path and query.
+    /// Returns the encoded path and query string.
     pub(in crate::cli) fn as_str(&self) -> &str {
         &self.text
     }
@@ -58,7 +58,8 @@ impl Query {
 /// The name and the value of a parameter.
 pub(in crate::cli) type Parameter<'a> = (&'static str, &'a str);
 
-/// Returns a new value for the parameter `batch` if a command makes several changes. `revert --all` finds them by it.
+/// Returns a random id for the `batch` parameter if a command makes several changes, so that `revert --all` can find
+/// them.
 pub(in crate::cli) fn batch(changes: usize) -> Result<Option<String>, Failure> {
     let random = |error| Failure::Refused(format!("the system gives no random numbers: {error}"));
     (changes > 1).then(|| Ok(format!("{:016x}", getrandom::u64().map_err(random)?))).transpose()

@@ -1,4 +1,4 @@
-//! Names of resources as people write them: `site/store-17`, `profiles`, `st,prof`.
+//! Parsing of resource names on the command line: `site/store-17`, `profiles`, `st,prof`.
 
 use driftless_api::{GROUP, GROUP_VERSION, SERVED, Served};
 use driftless_core::name::Kind;
@@ -21,7 +21,7 @@ pub(in crate::cli) struct Resource {
     root: &'static str,
 }
 
-/// Namespaces are no documents. The API lists them because Kubernetes clients ask for them.
+/// The `Namespace` resource type. Namespaces are not documents; the API lists them for Kubernetes clients.
 const NAMESPACES: Resource = Resource {
     plural: "namespaces",
     singular: "namespace",

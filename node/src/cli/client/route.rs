@@ -1,4 +1,4 @@
-//! The way to a node's API: directly, or through a proxy.
+//! Connecting to a node's API, directly or through an HTTP or SOCKS proxy.
 
 use std::error::Error;
 
@@ -10,7 +10,7 @@ use tower_service::Service as _;
 
 use super::endpoint::Endpoint;
 
-/// What a kubeconfig says about the way to a node.
+/// A kubeconfig's connection settings for a node: its TLS server name and proxy.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Route {
     /// The name in the node's certificate, if it is not the host of the URL.
@@ -19,7 +19,7 @@ pub struct Route {
     pub proxy: Option<Proxy>,
 }
 
-/// A proxy that forwards the connection. It sees the node's address, and encrypted bytes.
+/// A proxy that tunnels the connection. It sees only the node's address and encrypted bytes.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Proxy {
     /// An HTTP proxy with `CONNECT`.
@@ -45,7 +45,7 @@ impl Proxy {
 }
 
 impl Route {
-    /// Connects to a node. An error tells the whole reason.
+    /// Opens a TCP connection to a node, through the proxy if there is one. The error message includes all causes.
     pub(super) async fn dial(&self, endpoint: &Endpoint) -> Result<TcpStream, String> {
         let Some(proxy) = &self.proxy else {
             let address = (endpoint.host(), endpoint.port());

@@ -1,4 +1,4 @@
-//! Transfers of files to and from a node, without a limit on their total time.
+//! Streaming uploads and downloads, which time out only when they stall.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use super::{Answer, Ask, Client, ClientError, Sender, WRITE_DOUBT};
 
 /// Bytes that the client reads from a file at a time.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Longest wait for a node's next bytes.
+/// Timeout for the next chunk of a download.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for a node that takes no bytes of an upload, or gives no answer after the last one.
+/// Timeout for an upload during which the node accepts no bytes, or does not respond after the last one.
 ///
-/// The node writes the upload to its disk. A node that refuses still reads on for a while.
+/// It allows for the node writing the upload to disk, and for a node that keeps draining an upload that it has refused.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A file on its way from a node.
+/// A streaming download from a node.
 pub struct Download {
     server: String,
     body: Incoming,
@@ -31,7 +31,7 @@ pub struct Download {
 }
 
 impl Download {
-    /// Returns the bytes that are still to come, if the node has told them.
+    /// Returns the number of remaining bytes, if the node sent a length.
     pub fn size(&self) -> Option<u64> {
         hyper::body::Body::size_hint(&self.body).exact()
     }
@@ -64,10 +64,10 @@ impl Client {
         Ok(Download { server: self.server().to_owned(), body, _connection: connection })
     }
 
-    /// Streams a file to a node and returns the answer's JSON.
+    /// Streams a file to a node and returns the JSON body of the response.
     ///
-    /// The client sends the file once, on its own connection. A long upload may take any time, as long as the node
-    /// keeps taking bytes.
+    /// The file is sent once, on a dedicated connection. There is no overall timeout as long as the node keeps
+    /// accepting bytes.
     pub async fn upload(
         &self,
         path: &str,
@@ -97,7 +97,8 @@ impl Client {
     }
 }
 
-/// Counts the starts and ends of reads from a file. The count is odd while a read is pending.
+/// Stall detector for an upload. Counts the starts and ends of source reads, so the count is odd while a read is
+/// pending.
 #[derive(Default)]
 struct Progress(AtomicU64);
 
@@ -109,9 +110,9 @@ impl Progress {
         read
     }
 
-    /// Waits for the answer to an upload; `None` if the node took no bytes during `patience`.
+    /// Waits for the response to an upload. Returns `None` if the node accepted no bytes for `timeout`.
     ///
-    /// A pending read of the file itself does not count against the node.
+    /// Time spent waiting for the source file does not count as a stall.
     async fn unless_stalled<T>(&self, answer: impl Future<Output = T>, patience: Duration) -> Option<T> {
         let mut answer = pin!(answer);
         let mut seen = self.0.load(Ordering::Relaxed);

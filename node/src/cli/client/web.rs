@@ -13,7 +13,7 @@ use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, Rustls
 
 use self::minimum_rate::{BYTES_PER_SECOND_MIN, MinimumRate};
 
-/// Maximum time to connect, and that a server may be silent or fall behind the minimum rate.
+/// Timeout for connecting, and how long a server may be silent or lag behind the minimum rate.
 const GRACE: Duration = Duration::from_secs(60);
 /// Maximum duration of a request with its redirects, unless the caller allows more for a download.
 pub(in crate::cli) const REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
@@ -29,7 +29,7 @@ pub(in crate::cli) fn is_local(host: &str) -> bool {
     host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// Makes a client that trusts the system's authorities. A server on this machine needs no proxy.
+/// Creates an HTTP client that trusts the system's root certificates. With `is_local`, it ignores proxy settings.
 pub(in crate::cli) fn agent(is_local: bool) -> Agent {
     agent_with(is_local, GRACE)
 }

@@ -1,4 +1,4 @@
-//! `catalog` brings the content of releases into the fleet, lists and pins it, limits it, and reads it from a node.
+//! `catalog` pushes, lists, pins and downloads the content of releases, and manages content quotas.
 
 mod archive;
 mod gather;
@@ -28,7 +28,7 @@ use crate::cli::output::table::align;
 use crate::cli::output::{Output, note, print, render_objects};
 use crate::cli::whole_file::WholeFile;
 
-/// Bring charts, manifests and images to the sites, and read them there
+/// Distribute charts, manifests and images to sites, and download them there
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -39,15 +39,15 @@ Examples:
   driftless catalog quota 20GB -n shop")]
 pub enum Catalog {
     Push(push::Push),
-    /// Read a blob from the node that you ask, also while it is cut off
+    /// Download a blob from the node, which works even while it is disconnected
     Fetch {
         /// sha256:…, as `catalog list RELEASE` shows it
         digest: Digest,
-        /// The file to write, or - for standard output. It gets its name only when it is whole and right
+        /// Output file, or - for standard output; the file appears only once it is complete and verified
         #[arg(long, short, value_name = "FILE")]
         output: PathBuf,
     },
-    /// List the releases with content and how much of it this node holds, or the blobs of one release
+    /// List the releases with content and their download state at this node, or the blobs of one release
     List {
         /// A release, as in till.1.0
         release: Option<String>,
@@ -55,7 +55,7 @@ pub enum Catalog {
         #[arg(long, short, value_name = "FORM")]
         output: Option<String>,
     },
-    /// Let the hubs and all sites of its app fetch a release and keep it
+    /// Pin a release, so that the hubs and all sites of its app fetch it and never evict it
     Pin {
         /// The release, as in till.1.0
         release: String,
@@ -63,7 +63,7 @@ pub enum Catalog {
         #[command(flatten)]
         intent: Intent,
     },
-    /// Take a pin back; the content then stays while it is needed or there is room
+    /// Unpin a release; its content then stays only while it is needed or space allows
     Unpin {
         /// The release, as in till.1.0
         release: String,
@@ -165,7 +165,7 @@ fn table(heads: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     align(&[heads.iter().map(ToString::to_string).collect()].into_iter().chain(rows).collect::<Vec<_>>())
 }
 
-/// Returns a bar on standard error, which shows only at a terminal and goes away at its end.
+/// Returns a progress bar on standard error, shown only on a terminal and cleared when finished.
 fn progress_bar(bytes: u64) -> ProgressBar {
     let line = "{wide_bar} {decimal_bytes} of {decimal_total_bytes}, {decimal_bytes_per_sec}, {eta} left";
     let style = ProgressStyle::with_template(line).expect("the template is valid");

@@ -15,7 +15,7 @@ fn write(file: &Path, name: &str, cluster: &Value, user: &Value) {
     std::fs::write(file, config.to_string()).unwrap();
 }
 
-/// Returns the access of the only context of a file.
+/// Returns the credentials and route of a kubeconfig with this cluster and user.
 fn access(cluster: &Value, user: &Value) -> Result<(ClientConfig, Route), String> {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("certs")).unwrap();

@@ -1,7 +1,8 @@
-//! Ends a connection whose server sends too slowly.
+//! Enforcement of a minimum transfer rate, which drops connections to servers that send too slowly.
 //!
-//! A timeout for each read does not stop a server that sends one byte at a time. So waiting draws on a credit, which
-//! received bytes refill. The meter sits below TLS, so it also covers a slow TLS record, header or chunk size.
+//! A per-read timeout does not stop a server that drips one byte at a time, so this is a token bucket: waiting drains a
+//! credit, and received bytes refill it. It sits below TLS, and so also covers slow TLS records, headers and chunk
+//! sizes.
 
 use std::io;
 use std::time::{Duration, Instant};

@@ -9,7 +9,7 @@ use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show your identity at the node, and what you may do there
+/// Show your identity and permissions at the node
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -18,9 +18,9 @@ Examples:
   driftless auth can-i delete override/store-17.local
   driftless auth can-i post /v1/tokens")]
 pub enum Auth {
-    /// Show the name and roles of the credentials, and whether they may write at this node
+    /// Show the user name and roles of your credentials, and whether they may write at this node
     Whoami(Whoami),
-    /// Check whether the credentials may do something: prints yes with exit code 0, or no and the reason with 1
+    /// Check whether an action is allowed; prints yes and exits with 0, or no and the reason and exits with 1
     CanI(CanI),
 }
 

@@ -1,4 +1,4 @@
-//! `authority` moves the fleet's authority off a hub and back, and signs requests where the key is kept.
+//! `authority` exports and imports the fleet's authority key, and signs requests on the machine that keeps it.
 
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
-/// Keep the fleet's authority offline, and sign its requests there
+/// Keep the fleet's authority key offline, and sign requests with it
 ///
-/// The authority enrols hubs and revokes keys. A fleet runs without it otherwise.
+/// The authority key is needed only to enrol hubs and revoke keys.
 ///
-/// A hub writes a request to a file. The machine with the key shows the request in plain words and signs it. It needs
-/// nothing but this program. Any hub accepts the answer. You may lose a file, use it twice, or give it to several
-/// hubs.
+/// A hub writes a signing request to a file. The machine with the key, which needs only this program, shows what the
+/// request does and signs it. Any hub accepts the signed response. It is safe to lose a file, use it twice, or give it
+/// to several hubs.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -41,12 +41,12 @@ pub enum Authority {
         #[arg(long)]
         remove: bool,
     },
-    /// Give the authority's key to a hub
+    /// Install the authority's key at a hub
     Import {
-        /// The file with the key; it stays
+        /// The key file, which is left in place
         file: PathBuf,
     },
-    /// Write the requests of waiting nodes to a file: hubs that want to join, and former keys to retire
+    /// Write the pending signing requests to a file: hubs waiting to join, and former keys to revoke
     Request {
         /// The file to write
         file: PathBuf,
@@ -55,7 +55,7 @@ pub enum Authority {
     Sign {
         /// The file with the request
         request: PathBuf,
-        /// The file to write the answer to
+        /// The file to write the signed response to
         answer: PathBuf,
         /// The file with the authority's key, as `export` wrote it
         #[arg(long, value_name = "FILE")]
@@ -64,9 +64,9 @@ pub enum Authority {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Give the authority's answer to a hub
+    /// Submit a signed response to a hub
     Accept {
-        /// The file with the answer
+        /// The file with the signed response
         file: PathBuf,
     },
 }
@@ -129,7 +129,7 @@ fn import(dir: &Path, file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a request to the authority to a file, and tells the user the next steps.
+/// Writes a signing request for the authority to a file, and prints the next steps.
 pub(in crate::cli::commands) fn write_request(file: &Path, request: &Value) -> Result<(), Failure> {
     write(file, request)?;
     crate::cli::output::note::note(&format!(

@@ -16,23 +16,22 @@ use crate::cli::client::kubeconfig::{in_use, read_yaml};
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
-/// Print the node's kubeconfig, make one for a person or program, or merge it into a file
+/// Print the node's kubeconfig, create one for a user or service account, or merge it into a file
 ///
-/// A kubeconfig holds a key, which gives its holder all rights of its owner. The node's own kubeconfig is that of an
-/// administrator.
+/// A kubeconfig contains a key that grants all permissions of its owner. The node's own kubeconfig is an
+/// administrator's.
 ///
-/// With --user, a hub makes a key and a certificate for a person or program. The command reads the hub's data
-/// directory, and the hub need not run. The hub keeps no copy of the key. The history names this user as the author
-/// of changes.
+/// With --user, the command issues a key and certificate from a hub's data directory; the hub need not be running, and
+/// keeps no copy of the key. The history records this user as the author of changes.
 ///
-/// A viewer reads. An operator also writes resources. An admin also creates tokens, cuts links and revokes keys. A
-/// role such as operator@acme holds only in the namespace acme.
+/// A viewer can read. An operator can also write resources. An admin can also create tokens, cut links and revoke keys.
+/// A role such as operator@acme applies only in the namespace acme.
 ///
-/// With --token, the kubeconfig holds an access token instead of a certificate. It names the node of the kubeconfig
-/// in use.
+/// With --token, the kubeconfig contains an access token instead of a certificate, and points to the same node as the
+/// current kubeconfig.
 ///
-/// The address in it works on the node's own machine. For other machines, give an address with --server. Use a host
-/// that the hub got with --advertise, and the port of its --api. The API must listen on that address.
+/// By default the address works only on the node's own machine. For other machines, pass --server with a host from the
+/// hub's --advertise and the port of its --api. The API must listen on that address.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -46,7 +45,7 @@ pub struct Kubeconfig {
     /// Merge into this file: replace entries with equal names, and keep everything else
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
-    /// Make a kubeconfig for this person or program, at a hub
+    /// Create a kubeconfig for this user or service account; needs a hub's data directory
     #[arg(long, value_name = "NAME", requires = "roles")]
     pub user: Option<String>,
     /// A role of the user: viewer, operator or admin, or ROLE@NAMESPACE; may be repeated
@@ -102,7 +101,8 @@ fn name_server(config: &mut Value, context: Option<&str>, server: &str) {
     }
 }
 
-/// Issues a credential from a hub's data directory. The kubeconfig keeps the address that the hub's own one has.
+/// Issues a user certificate from a hub's data directory, and returns a kubeconfig with the same address as the hub's
+/// own.
 fn of_user(global: &Global, user: &str, roles: &[String], own: &Value) -> Result<Value, Failure> {
     let known =
         |role: &&String| Right::of_role(role.split_once('@').map_or(role, |(name, _)| name)).is_none();
@@ -185,7 +185,7 @@ fn merge(mut into: Value, from: &Value) -> Result<Value, &'static str> {
     Ok(into)
 }
 
-/// Replaces a file atomically, behind symbolic links. Only its owner can read the new file.
+/// Replaces a file atomically, following symbolic links. Only its owner can read the new file.
 fn replace(target: &Path, text: &str) -> Result<(), Failure> {
     let target = &behind_links(target);
     let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -200,7 +200,7 @@ fn replace(target: &Path, text: &str) -> Result<(), Failure> {
 /// Returns the path that symbolic links lead to. It need not exist.
 fn behind_links(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
-    // The system follows as many. A write to a longer chain replaces a link.
+    // Linux also follows at most 40 links. With a longer chain, the write replaces a link.
     for _ in 0..40 {
         let Ok(next) = std::fs::read_link(&path) else { break };
         path = path.parent().unwrap_or(Path::new("")).join(next);

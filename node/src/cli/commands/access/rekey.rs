@@ -1,4 +1,4 @@
-//! `rekey` gives a node a new key, in its data directory.
+//! `rekey` rotates a node's key in its data directory.
 
 use clap::Args;
 use driftless_daemon::join_again;
@@ -10,14 +10,14 @@ use crate::cli::arguments::Global;
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 
-/// Give a node a new key; restart it afterwards
+/// Rotate a node's key; restart the node afterwards
 ///
-/// All changes that the node signed with its old key stay valid. The restarted node reports its new key to the hub
-/// that holds the fleet's authority, which revokes the old key. An offline authority has to sign the revocation
-/// first. Until then both keys are valid. Join tokens that a hub minted with its old key become void.
+/// All changes signed with the old key stay valid. After the restart, the node reports its new key to the hub with the
+/// fleet's authority key, which revokes the old one. An offline authority has to sign that revocation first, and until
+/// then both keys are valid. Join tokens that a hub issued with its old key become invalid.
 ///
-/// The hub with the authority makes its new key itself. Every other node needs a join token for its own name. A hub
-/// gets its token from the hub with the authority. An edge gets one from any hub.
+/// The hub with the authority key rotates its key by itself. Every other node needs a join token for its own name: a
+/// hub from the hub with the authority key, an edge from any hub.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -29,10 +29,10 @@ pub struct Rekey {
     /// A join token for the node's site, or for a hub
     #[arg(long, value_name = "@FILE")]
     pub join: Option<String>,
-    /// Refuse certificates and tokens signed with the old key at once, because others may have the key
+    /// Treat the old key as compromised: immediately reject the certificates and tokens that it signed
     #[arg(long)]
     pub stolen: bool,
-    /// Move a hub to this region, for which the join token has to be made
+    /// Move a hub to this region; the join token must be for that region
     #[arg(long, value_name = "NAME", requires = "join")]
     pub region: Option<String>,
 }

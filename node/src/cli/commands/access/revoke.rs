@@ -1,4 +1,4 @@
-//! `revoke` ends the rights of keys.
+//! `revoke` revokes the keys of nodes.
 
 use std::path::PathBuf;
 
@@ -10,13 +10,13 @@ use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
-/// Revoke the keys of a site's nodes or of a hub, everywhere
+/// Revoke the keys of a site's nodes or of a hub, fleet-wide
 ///
-/// Run this at the hub that holds the fleet's authority, or at any hub with --prepare. Changes signed by these keys
-/// stay valid if that hub already holds them. All their other changes, past or future, are void everywhere, even
-/// where the revocation arrives late.
+/// Run this at the hub with the fleet's authority key, or at any hub with --prepare. Changes signed by these keys stay
+/// valid if they have already reached that hub. All their other changes, past or future, are invalidated everywhere,
+/// even where the revocation arrives late.
 ///
-/// Nodes end their sessions with the revoked nodes. You cannot undo a revocation. A revoked machine can only return
+/// Nodes close their sessions with the revoked nodes. A revocation cannot be undone; a revoked machine can return only
 /// with a new join token.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("whose").args(["site", "hub", "key"]).required(true))]
@@ -41,10 +41,10 @@ pub struct Revoke {
     /// The key to revoke, in hex
     #[arg(long, value_name = "KEY")]
     pub key: Option<String>,
-    /// Make everything void that the keys ever signed
+    /// Invalidate every change that the keys ever signed
     #[arg(long)]
     pub nothing_stands: bool,
-    /// Write a request for the fleet's authority to this file, and revoke nothing yet: see `driftless authority`
+    /// Write a signing request for an offline authority to this file instead of revoking; see `driftless authority`
     #[arg(long, value_name = "FILE")]
     pub prepare: Option<PathBuf>,
     /// The reason, for the history
@@ -72,7 +72,7 @@ impl Revoke {
     }
 }
 
-/// Revokes keys, and returns a line for each.
+/// Sends a revocation request, and returns one line of output per revoked key.
 pub(in crate::cli::commands) async fn revoke(
     session: &Session,
     request: &Value,

@@ -1,4 +1,4 @@
-//! `access` lists the credentials of people and programs, and revokes them.
+//! `access` lists and revokes the credentials of users and service accounts.
 
 use std::collections::BTreeSet;
 
@@ -17,13 +17,13 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show people and programs that have access, and revoke it
+/// List and revoke the credentials of users and service accounts
 ///
-/// Each hub lists the certificates and tokens that it issued. It also lists credentials from other hubs that were
-/// used at it. An administrator of a namespace sees the credentials whose roles all belong to that namespace.
+/// Each hub lists the certificates and tokens that it issued, and those from other hubs that were used at it. An
+/// administrator of a namespace sees the credentials whose roles all belong to that namespace.
 ///
-/// A hub can issue a new certificate with fewer rights to a person. If its list has an earlier certificate of that
-/// person with more rights, the earlier one ends everywhere.
+/// When a hub issues a user a certificate with fewer permissions, any earlier certificate of that user with more
+/// permissions that the hub lists is revoked fleet-wide.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -33,15 +33,14 @@ Examples:
 pub enum Access {
     /// Show valid certificates and tokens: their owner, roles, expiry and last use
     List(List),
-    /// Revoke all certificates and tokens of a person or program
+    /// Revoke all certificates and tokens of a user or service account
     ///
-    /// Connected hubs refuse the credentials at once. A disconnected site refuses them after it next reaches a hub.
-    /// Credentials made later are valid. Every hub calls its own operator admin, and that operator keeps access at
-    /// their own hub.
+    /// Connected hubs reject the credentials immediately, and a disconnected site once it next reaches a hub.
+    /// Credentials issued later are valid. Every hub's built-in user is named admin, and keeps access at its own hub.
     ///
     /// With --namespace, only the credentials that give access to that namespace are revoked, including fleet-wide
-    /// ones. Users of the same name in other namespaces keep their access. pull-SITE stands for the token that
-    /// `registry settings` made for the site.
+    /// ones. Users of the same name in other namespaces keep their access. pull-SITE refers to the token that
+    /// `registry settings` created for the site.
     Revoke {
         /// The name, as `access list` shows it
         name: String,
@@ -76,7 +75,7 @@ async fn revoke(session: &Session, name: &str, namespace: Option<&str>) -> Resul
         let path = Query::new("/v1/access").segment(user).with_some("namespace", namespace);
         let answer = session.delete(&path).await?;
         known += answer["credentials"].as_u64().unwrap_or_default();
-        // A hub of an older release ignores the namespace, and its answer has none.
+        // A hub of an older release ignores the namespace, and omits it from its response.
         scope = answer["namespace"].as_str().map(|at| format!(" to namespace {at}")).unwrap_or_default();
     }
     if known == 0 {
@@ -89,8 +88,8 @@ async fn revoke(session: &Session, name: &str, namespace: Option<&str>) -> Resul
     print::out(&format!("{name}{alias} has no access{scope} any more ({known} known here)\n"))
 }
 
-/// Returns the qualified name for which `pull-SITE` also stands: see [`pull_user`]. Without a namespace, it
-/// refuses a name that matches the sites of several namespaces.
+/// Returns the namespace-qualified user that the alias `pull-SITE` refers to: see [`pull_user`]. Without a namespace,
+/// fails if the name matches sites in several namespaces.
 async fn qualified_pull_user(
     session: &Session,
     name: &str,

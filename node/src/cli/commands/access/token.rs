@@ -20,10 +20,10 @@ use crate::cli::output::{Output, print, render_objects};
 const EDGE: &str = "edge";
 const HUB: &str = "hub";
 
-/// Create, list and revoke tokens, at a hub
+/// Create, list and revoke tokens at a hub
 ///
-/// A join token lets a node join the fleet. An access token, made with --user, lets a program call the API of any
-/// node. The program sends it as `Authorization: Bearer TOKEN`, instead of a client certificate.
+/// A join token lets a node join the fleet. An access token, created with --user, lets a service account call the API
+/// of any node by sending `Authorization: Bearer TOKEN` instead of a client certificate.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -38,11 +38,11 @@ Examples:
   driftless token revoke 0123456789abcdef0123456789abcdef
   driftless token revoke @ci.token")]
 pub enum Token {
-    /// Mint a token; standard output has only the token
+    /// Create a token and print only the token on standard output
     Create(Box<Create>),
-    /// Show the tokens that this hub minted, without their secrets
+    /// List the tokens that this hub issued, without their secrets
     List(List),
-    /// Revoke a token; nodes that joined with it stay, and nodes refuse API calls with it from then on
+    /// Revoke a token; nodes that joined with it stay enrolled, and API calls with it are rejected
     Revoke {
         /// The token's id, as `token list` shows it; for an access token of another hub, @FILE with the token
         #[arg(value_name = "ID|@FILE")]
@@ -53,39 +53,39 @@ pub enum Token {
 /// Arguments of `token create`.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// The role of the joining node: edge or hub; with --user, the roles of the program
+    /// Role of the joining node (edge or hub) or, with --user, of the service account
     ///
-    /// A program's role is viewer, operator or admin, or ROLE@NAMESPACE. The option may be repeated for a program.
+    /// A service account's role is viewer, operator or admin, or ROLE@NAMESPACE, and the option may be repeated.
     #[arg(long = "role", value_name = "ROLE", required = true)]
     pub roles: Vec<String>,
-    /// Make an access token for this program
+    /// Create an access token for this service account
     #[arg(long, value_name = "NAME", conflicts_with_all = ["site", "sites", "new_sites", "region", "labels", "uses"])]
     pub user: Option<String>,
     /// The site of the edge, new or existing
     #[arg(long, value_name = "NAME", conflicts_with_all = ["sites", "new_sites"])]
     pub site: Option<String>,
-    /// A file with one site a line: makes a token for each, as DIR/SITE.token
+    /// File with one site name per line; writes a token for each to DIR/SITE.token
     #[arg(long, value_name = "FILE", requires = "directory", conflicts_with = "new_sites")]
     pub sites: Option<String>,
     /// The directory for the tokens of --sites
     #[arg(long = "output-dir", short = 'o', value_name = "DIR", requires = "sites")]
     pub directory: Option<PathBuf>,
-    /// A pattern for sites that do not exist yet: * stands for one or more characters
+    /// Name pattern for sites that do not exist yet; * matches one or more characters
     #[arg(long, value_name = "PATTERN")]
     pub new_sites: Option<String>,
     /// The number of nodes that may join with the token
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub uses: u32,
-    /// The token's lifetime, a year at most: 1h unless given, 30d with --user
+    /// Lifetime of the token, at most a year [default: 1h, or 30d with --user]
     #[arg(long, value_name = "TIME")]
     pub ttl: Option<String>,
-    /// With --user: make the token valid at hubs only, or at edges only; everywhere unless given
+    /// With --user, restrict the token to hubs or to edges [default: valid at all nodes]
     #[arg(long, value_name = "hubs|edges", requires = "user", value_parser = ["hubs", "edges"])]
     pub at: Option<String>,
-    /// The region of the new node; the hub's unless given
+    /// Region of the new node [default: the hub's region]
     #[arg(long, value_name = "NAME")]
     pub region: Option<String>,
-    /// A label that the first join gives the site, as in class=store; may be repeated
+    /// Label to set on the site at the first join, such as class=store; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
 }
@@ -116,7 +116,7 @@ impl Token {
 }
 
 impl Create {
-    /// Makes the arguments for a token for an existing site.
+    /// Returns the arguments that create an edge join token for an existing site.
     pub(in crate::cli::commands) fn of_site(site: String, uses: u32, ttl: String) -> Self {
         Self {
             roles: vec![EDGE.to_owned()],

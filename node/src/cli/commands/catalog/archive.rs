@@ -1,6 +1,6 @@
-//! Tells what a file or folder is, and reads saved images: an OCI layout, or the older archive of `docker save`.
+//! Detection of a source's type, and reading of saved images: an OCI layout or a legacy `docker save` archive.
 //!
-//! The command unpacks nothing under a name that an archive gives.
+//! Nothing is extracted to a path taken from an archive, which rules out path traversal.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,13 +19,13 @@ use tempfile::NamedTempFile;
 use super::images::{Bytes, Images};
 use crate::cli::failure::Failure;
 
-/// The file at the top of an OCI layout, and that of Docker's older archive.
+/// Index file of an OCI layout; `DOCKER_LIST` is its counterpart in a legacy Docker archive.
 const INDEX: &str = "index.json";
 const DOCKER_LIST: &str = "manifest.json";
-/// Maximum number of layers that the images of Docker's older archive name together.
+/// Maximum total number of layers that the images of a legacy Docker archive may reference.
 const LAYERS_MAX: usize = 65_536;
 
-/// What a path holds.
+/// The type of a file or directory given to `catalog push`.
 pub(super) enum Found {
     Images(Archive),
     Chart,
@@ -34,22 +34,22 @@ pub(super) enum Found {
     File,
 }
 
-/// Saved images.
+/// Saved container images in an OCI layout or a legacy Docker archive.
 pub(super) struct Archive {
     path: PathBuf,
     /// The files of a tar archive; `None` for a folder.
     members: Option<MemberIndex>,
-    /// Digest and size of the files that were hashed, by their range in the archive. Images share layers.
+    /// Cache of digests and sizes by byte range in the archive, since images share layers.
     hashed: BTreeMap<(u64, u64), (Digest, u64)>,
-    /// The files of blobs that are not named by their digest.
+    /// Paths of the blobs whose file name is not their digest.
     files: BTreeMap<Digest, PathBuf>,
-    /// Manifests that the command has made for Docker's older archive.
+    /// Manifests generated for the images of a legacy Docker archive.
     made: BTreeMap<Digest, Vec<u8>>,
     /// The unpacked copy of a compressed archive.
     _copy: Option<NamedTempFile>,
 }
 
-/// The `index.json` of an OCI layout, with one view of its entries.
+/// The `index.json` of an OCI layout, with its entries deserialized as `T`.
 #[derive(Deserialize)]
 struct Index<T> {
     manifests: Option<Vec<T>>,
@@ -64,12 +64,12 @@ struct Annotated {
 struct ImageNames {
     #[serde(rename = "io.containerd.image.name")]
     containerd: Option<String>,
-    /// This one may be a bare tag.
+    /// The OCI reference name, which may be a bare tag.
     #[serde(rename = "org.opencontainers.image.ref.name")]
     oci: Option<String>,
 }
 
-/// An image of Docker's older archive.
+/// One image's entry in the `manifest.json` of a legacy Docker archive.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Saved {
@@ -78,7 +78,7 @@ struct Saved {
     layers: Vec<PathBuf>,
 }
 
-/// Tells archives by their content, and manifests by their name.
+/// Detects the type of a source: archives by their content, and manifests by their file extension.
 pub(super) fn identify(path: &Path) -> io::Result<Found> {
     let metadata = path.metadata()?;
     if metadata.is_dir() && path.join("Chart.yaml").exists() {
@@ -90,7 +90,7 @@ pub(super) fn identify(path: &Path) -> io::Result<Found> {
     if !metadata.is_file() {
         return Err(io::Error::other("it is no file, chart or OCI layout; name the files one by one"));
     }
-    // A failed export leaves such a file, and a release cannot be mended.
+    // A failed export leaves an empty file, and releases are immutable, so reject it now.
     if metadata.len() == 0 {
         return Err(io::Error::other("it is empty"));
     }
@@ -152,7 +152,8 @@ impl Archive {
         if images.is_empty() { Err(io::Error::other("it has none")) } else { Ok(images) }
     }
 
-    /// Makes the manifest that Docker's older archive lacks. Its digest differs from the one in a registry.
+    /// Generates the OCI manifest that a legacy Docker archive lacks. Its digest differs from the image's digest in a
+    /// registry.
     fn make_manifest(&mut self, saved: &Saved) -> io::Result<Descriptor> {
         let config = self.describe(&saved.config, "application/vnd.oci.image.config.v1+json")?;
         let mut layers = vec![];
@@ -191,7 +192,7 @@ impl Archive {
     fn file(&self, name: &Path) -> io::Result<Bytes> {
         if self.members.is_none() {
             let path = self.path.join(name);
-            // A pipe or a device in its place would block, or never end.
+            // Opening a pipe or a device here could block, or read for ever.
             if !path.metadata()?.is_file() {
                 return Err(io::Error::other(format!("{} is not a regular file", name.display())));
             }

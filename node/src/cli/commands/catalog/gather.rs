@@ -1,4 +1,5 @@
-//! Finds the artifacts of a new release and all blobs below them. It reads manifests, and leaves layers where they are.
+//! Collects the artifacts of a new release and all blobs that they reference. Reads manifests, but defers reading
+//! layers until the upload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -20,16 +21,16 @@ use super::workloads;
 use crate::cli::failure::Failure;
 use crate::cli::output::note::note;
 
-/// Most indexes above each other.
+/// Maximum nesting depth of image indexes.
 const DEPTH_MAX: usize = 8;
 /// Maximum size of all image manifests and indexes of one push, in bytes. They stay in memory until they are sent.
 const MANIFESTS_BYTES_MAX: u64 = 64 << 20;
-/// Maximum number of blobs of one push, as of a release.
+/// Maximum number of blobs in one push, the same as in a release.
 const BLOBS_MAX: usize = 65_536;
-/// Maximum number of images and signatures of one push. A release has room for fewer.
+/// Maximum number of images and signatures in one push. The size limit of a Release is reached sooner.
 const ARTIFACTS_MAX: usize = 1_024;
 
-/// What an operator asks to push.
+/// The sources and options of one `catalog push`.
 pub(super) struct Order {
     pub(super) sources: Vec<String>,
     pub(super) app: String,
@@ -41,11 +42,11 @@ pub(super) struct Order {
     pub(super) known: BTreeMap<String, Known>,
 }
 
-/// An image of an earlier release.
+/// An image that an earlier release already references, with its signatures.
 pub(super) struct Known {
     pub(super) image: Artifact,
     pub(super) signatures: Vec<Artifact>,
-    /// Whether the hub holds it for the wanted platforms.
+    /// Whether the hub already stores the image for the requested platforms.
     pub(super) is_held: bool,
 }
 
@@ -56,7 +57,7 @@ pub(super) struct Gathered {
     pub(super) blobs: BTreeMap<Digest, Blob>,
 }
 
-/// A blob that the command can send.
+/// A blob to upload: its size, and a function that opens its content.
 pub(super) struct Blob {
     pub(super) size: u64,
     pub(super) open: Box<dyn FnOnce() -> Result<Bytes, Failure> + Send>,
@@ -65,13 +66,13 @@ pub(super) struct Blob {
 struct Gathering<'a> {
     order: &'a Order,
     gathered: Gathered,
-    /// The images that manifests and charts name, each with the first source that does.
+    /// Images referenced by manifests and charts, each with the first source that references it.
     named: BTreeMap<Reference, String>,
     /// The size of the manifests and indexes that were read.
     manifests_bytes: u64,
 }
 
-/// Reads all sources, and then the images that they name and do not bring themselves.
+/// Reads all sources, then pulls the images that they reference but do not contain.
 pub(super) fn gather(order: &Order) -> Result<Gathered, Failure> {
     let mut all =
         Gathering { order, gathered: Gathered::default(), named: BTreeMap::new(), manifests_bytes: 0 };
@@ -79,7 +80,7 @@ pub(super) fn gather(order: &Order) -> Result<Gathered, Failure> {
         let is_reference = source.contains([':', '@']) && !source.starts_with(['.', '/']);
         if is_reference && !Path::new(source).exists() {
             let text = ["oci://", "docker://"].iter().find_map(|scheme| source.strip_prefix(scheme));
-            // Helm gives a tag `_` for the `+` of a version.
+            // Helm replaces the `+` of a version with `_` in tags.
             let reference = text.unwrap_or(source).replace('+', "_").parse();
             all.pull(
                 &reference.map_err(|error| Failure::Usage(format!("there is no such file, and {error}")))?,
@@ -121,7 +122,7 @@ impl Gathering<'_> {
         }
     }
 
-    /// Adds a file as it is. `dir` stays until the file is sent.
+    /// Adds a file unchanged as an artifact. The temporary directory `dir` is kept until the file is opened for upload.
     fn take_file(
         &mut self,
         path: &Path,
@@ -169,7 +170,8 @@ impl Gathering<'_> {
         Ok(())
     }
 
-    /// Adds an image or a chart of a registry with its signatures. `is_source` says that the operator named it.
+    /// Adds an image or chart from a registry, with its signatures. `is_source` is true if it was named on the command
+    /// line.
     fn pull(&mut self, reference: &Reference, is_source: bool) -> Result<(), Failure> {
         let url = reference.to_string();
         if self.gathered.artifacts.iter().any(|artifact| artifact.url.as_ref() == Some(&url)) {
@@ -179,7 +181,7 @@ impl Gathering<'_> {
         if let Some(known) = known.filter(|_| reference.digest.is_none()) {
             note(&format!("{url} stays {}, as in an earlier release", known.image.descriptor.digest));
         }
-        // A source may be a chart, whose images only its bytes tell.
+        // A source may be a chart, which has to be downloaded to find its images.
         if let Some(known) = known.filter(|known| known.is_held && !is_source) {
             [&known.image]
                 .into_iter()
@@ -216,7 +218,7 @@ impl Gathering<'_> {
         self.render(&url, copy.path())
     }
 
-    /// Adds a manifest and the blobs below it.
+    /// Verifies and adds a manifest and, recursively, the blobs that it references.
     fn walk(
         &mut self,
         images: &Arc<dyn Images>,

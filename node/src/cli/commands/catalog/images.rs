@@ -1,4 +1,4 @@
-//! What registries and saved images have in common.
+//! The interface shared by registries and saved images as sources of blobs, and the upload of a blob to a hub.
 
 use std::io::Read;
 
@@ -14,15 +14,15 @@ use crate::cli::failure::Failure;
 /// Bytes that a command reads from a source at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The bytes of a blob, as they come from its source.
+/// A blocking reader of a blob's content.
 pub(in crate::cli::commands) type Bytes = Box<dyn Read + Send>;
 
-/// A place that has the blobs of images.
+/// A source of image blobs: a registry or an archive.
 pub(in crate::cli::commands) trait Images: Send + Sync {
     fn open(&self, blob: &Descriptor) -> Result<Bytes, Failure>;
 }
 
-/// Passes a blob from its source to the hub, which checks its digest.
+/// Streams a blob from its source to the hub, which verifies its digest.
 pub(in crate::cli::commands) async fn pass(
     session: &Session,
     path: &Query,
@@ -39,7 +39,7 @@ pub(in crate::cli::commands) async fn pass(
             let read = source
                 .read(&mut buffer)
                 .map_err(|source| Failure::io("read", format!("blob {digest}"), source))?;
-            // A hub that takes no more bytes gives the reason itself.
+            // If the hub stops reading, the upload reports the reason.
             if read == 0 || runtime.block_on(pipe.write_all(&buffer[..read])).is_err() {
                 return Ok::<(), Failure>(());
             }

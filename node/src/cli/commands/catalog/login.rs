@@ -1,4 +1,4 @@
-//! The operator's logins at registries, as `docker login`, `podman login` and `helm registry login` keep them.
+//! Lookup of the registry credentials stored by `docker login`, `podman login` and `helm registry login`.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ const HELPER_BYTES_MAX: u64 = 1 << 20;
 /// Maximum time for a credential helper, which may wait for a passphrase.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A login.
+/// Credentials for a container registry.
 pub(super) enum Login {
     /// User and password, in base64 with a colon between them.
     Password(String),
@@ -41,7 +41,8 @@ impl Login {
     }
 }
 
-/// Returns the first login for the registry of an image. A given file takes the place of the usual ones.
+/// Returns the first credentials found for an image's registry. If a file is `given`, the default files are not
+/// searched.
 pub(super) fn of(reference: &Reference, given: Option<&Path>) -> Result<Option<Login>, Failure> {
     for path in given.map_or_else(|| files().collect(), |path| vec![path.to_owned()]) {
         let failed = |error| Failure::io("read the logins in", path.display().to_string(), error);
@@ -78,7 +79,7 @@ fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, Fai
     {
         return Ok(Some(login));
     }
-    // Podman keeps logins for parts of a registry too, and the longest one decides.
+    // Podman also stores credentials for repository prefixes; the longest match wins.
     let name = format!("{}/{}/", reference.registry, reference.repository);
     let fits = |key: &str| match key.split_once("://") {
         Some((_, rest)) => key == server || rest.split('/').next() == Some(&*reference.registry),
@@ -90,7 +91,8 @@ fn in_config(config: &Value, reference: &Reference) -> Result<Option<Login>, Fai
     Ok(field("identitytoken").map(Login::Token).or(field("auth").map(Login::Password)))
 }
 
-/// Asks a credential helper. One that has no login for the server ends with an error.
+/// Gets the credentials for `server` from a Docker credential helper. A helper that has none exits with an error,
+/// giving `None`.
 fn from_helper(helper: &str, server: &str) -> Result<Option<Login>, Failure> {
     let program = format!("docker-credential-{helper}");
     let failed = |error| Failure::io("run", &program, error);

@@ -25,17 +25,18 @@ use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::{note, print};
 
-/// Most digests in one question to the hub, which hashes each blob that it has not read since its start.
+/// Maximum number of digests per existence check, since the hub rehashes each blob that it has not read since it
+/// started.
 const OFFERED_MAX: usize = 16;
-/// Longest wait until the hub says that it holds the release.
+/// Timeout for the hub to report that it stores the release's complete content.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Make a release from files, images and charts, with the images that they name
+/// Create a release from files, images and charts, including the images that they reference
 ///
-/// The command reads registries with the logins of Docker or Podman, and needs helm to find the images of a chart. A tag
-/// that an earlier release of the namespace has named keeps its digest. The command ends when the hub has everything on
-/// its disk.
+/// Registries are accessed with the Docker or Podman credentials, and helm is needed to find the images of a chart. A
+/// tag that an earlier release in the namespace references keeps its digest. The command returns once the hub has
+/// stored everything durably.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -47,22 +48,22 @@ pub struct Push {
     /// Any file, Kubernetes manifests, a chart, an image or chart in a registry, or images from `docker save`
     #[arg(required = true, value_name = "FILE|IMAGE|CHART")]
     pub sources: Vec<String>,
-    /// The app. A new one gets the channel stable at this version; the channels of others stay
+    /// The app; a new one gets the channel stable at this version, and the channels of an existing one are unchanged
     #[arg(long, value_name = "NAME")]
     pub app: String,
     /// The version
     #[arg(long, value_name = "VERSION")]
     pub version: String,
-    /// Take only these platforms of images, as in linux/arm64 [default: all]
+    /// Include only these platforms of images, such as linux/arm64 [default: all]
     #[arg(long = "platform", value_name = "OS/ARCH", value_delimiter = ',', value_parser = platform)]
     pub platforms: Vec<String>,
     /// Values with which helm renders a chart to find its images; may be repeated
     #[arg(long, value_name = "FILE")]
     pub values: Vec<PathBuf>,
-    /// Leave out the images that manifests and charts name
+    /// Do not include the images that manifests and charts reference
     #[arg(long)]
     pub no_images: bool,
-    /// Read registries without TLS; those on this machine may always lack it
+    /// Access registries without TLS; always allowed for registries on this machine
     #[arg(long)]
     pub plain_http: bool,
     /// The reason and the dry run.
@@ -78,7 +79,7 @@ impl Push {
             .map_err(|error| {
                 Failure::Usage(format!("--app and --version give no name for a release: {error}"))
             })?;
-        // The hub checks the caller's right before the command reads anything.
+        // An empty query checks the caller's permission before any source is read.
         missing(session, &[]).await?;
         let platforms: Platforms = self.platforms.iter().cloned().collect();
         let order = Order {
@@ -137,7 +138,8 @@ impl Push {
         json!({"metadata": {"name": name}, "spec": spec})
     }
 
-    /// Returns the name of this version's release, if it exists. The push then only brings its content.
+    /// Returns the name of this version's release if it exists, in which case the push only uploads content. Fails if
+    /// its artifacts differ.
     async fn existing(&self, session: &Session, wanted: &Value) -> Result<Option<String>, Failure> {
         let all = session
             .list(&Resource::of_kind(Kind::Release).path(Some(&session.namespace), None), false)
@@ -195,7 +197,7 @@ async fn known(session: &Session, platforms: &Platforms) -> Result<BTreeMap<Stri
     Ok(known)
 }
 
-/// Sends the blobs that the hub lacks, and returns their bytes.
+/// Uploads the blobs that the hub lacks, and returns their total size in bytes.
 async fn send(session: &Session, mut blobs: BTreeMap<Digest, Blob>) -> Result<u64, Failure> {
     let mut lacking = vec![];
     for digests in blobs.keys().copied().collect::<Vec<_>>().chunks(OFFERED_MAX) {
@@ -216,7 +218,7 @@ async fn missing(session: &Session, digests: &[Digest]) -> Result<Vec<Digest>, F
     Vec::deserialize(&answer["missing"]).map_err(|error| Failure::answer("a push", error.to_string()))
 }
 
-/// Waits until the hub has told the fleet that it holds a release.
+/// Waits until the hub has recorded that it stores the release's complete content, and returns the release's state.
 async fn held(session: &Session, name: &str) -> Result<Value, Failure> {
     let ends = Instant::now() + PATIENCE;
     loop {

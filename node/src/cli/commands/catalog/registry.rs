@@ -1,4 +1,4 @@
-//! Reads one repository of a registry, by the OCI distribution specification 1.1.
+//! A read-only client for one repository of an external registry, following the OCI distribution specification 1.1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,15 +23,16 @@ use super::login::{self, Login};
 use crate::cli::client::web;
 use crate::cli::failure::Failure;
 
-/// Most pages of one list of tags or referrers, and its most bytes.
+/// Maximum number of pages in one list of tags or referrers; `LIST_BYTES_MAX` limits its total size.
 const PAGES_MAX: usize = 1_000;
 const LIST_BYTES_MAX: usize = 16 << 20;
 /// Maximum length of a registry's error message that is quoted, in characters.
 const MESSAGE_CHARS_MAX: usize = 1_000;
-/// The pause after a rate limit that names none.
+/// Backoff after a 429 response without `Retry-After`.
 const UNNAMED_PAUSE: Duration = Duration::from_secs(3_600);
 
-/// The parts of a registry's JSON responses that the client reads. A tree of all values could take 100 times their size.
+/// The fields that the client needs from a registry's JSON responses. Parsing into a `Value` could take 100 times the
+/// response's size.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ResponseBody {
@@ -57,17 +58,17 @@ struct ReferrersPage {
     manifests: Option<Vec<Descriptor>>,
 }
 
-/// A repository.
+/// A client for one repository of an external OCI registry.
 pub(in crate::cli::commands) struct Registry {
     agent: Agent,
     reference: Reference,
     /// Scheme and host.
     origin: String,
-    /// The file with logins, in place of the usual ones.
+    /// Credentials file to use instead of the default ones.
     logins: Option<PathBuf>,
     authorization: Mutex<Option<String>>,
     pause: OnceLock<Duration>,
-    /// The manifest that was found last. Registries limit how many a client may ask for.
+    /// The most recently fetched manifest, cached because registries rate-limit manifest pulls.
     last: Mutex<Option<(Digest, Vec<u8>)>>,
 }
 
@@ -93,7 +94,7 @@ impl Registry {
         })
     }
 
-    /// Takes the logins from a file, if one is given.
+    /// Sets the credentials file to use instead of the default ones.
     pub(in crate::cli::commands) fn with_logins(self, logins: Option<PathBuf>) -> Self {
         Self { logins, ..self }
     }
@@ -118,7 +119,8 @@ impl Registry {
         Ok(Some(descriptor))
     }
 
-    /// Returns the digest of a tag, if the registry tells it. Docker Hub does not count this question as a pull.
+    /// Returns a tag's digest from a HEAD request, if the registry reports it. Docker Hub does not count this as a
+    /// pull.
     pub(in crate::cli::commands) fn digest_of(&self, tag: &str) -> Result<Option<Digest>, Failure> {
         let response = self.ask(true, &self.path("manifests", tag), web::REQUEST_TIME_MAX)?;
         Ok(response.and_then(|response| {
@@ -133,7 +135,7 @@ impl Registry {
         if self.list(self.path("tags", "list"), "tags", take)? { Ok(tags) } else { Err(self.no_access()) }
     }
 
-    /// Returns the manifests that refer to a subject, or `None` if the registry keeps no such lists.
+    /// Returns the manifests that refer to `subject`, or `None` if the registry lacks the referrers API.
     pub(in crate::cli::commands) fn listed_referrers(
         &self,
         subject: Digest,
@@ -151,7 +153,7 @@ impl Registry {
     ) -> Result<Vec<(Descriptor, String)>, Failure> {
         let named = |tag, digest| Reference { tag, digest, ..self.reference.clone() }.to_string();
         let listed = self.listed_referrers(subject)?;
-        // A registry without that list keeps it as an index under the last tag.
+        // Without the referrers API, the list is an index under a fallback tag, the last of these tags.
         let tags = tags::beside(subject).into_iter().take(2 + usize::from(listed.is_none()));
         let mut found: Vec<_> = listed
             .into_iter()
@@ -164,7 +166,7 @@ impl Registry {
         Ok(found)
     }
 
-    /// Returns the pause that the registry has asked for, if it has.
+    /// Returns the backoff that the registry has requested by rate limiting, if any.
     pub(in crate::cli::commands) fn pause(&self) -> Option<Duration> {
         self.pause.get().copied()
     }
@@ -206,7 +208,7 @@ impl Registry {
         self.ask(false, path, web::REQUEST_TIME_MAX)
     }
 
-    /// Asks for a path, and signs in if the registry wants that. Returns `None` if there is no such thing.
+    /// Sends a GET or HEAD request, authenticating after a 401. Returns `None` for a 404.
     fn ask(&self, is_head: bool, path: &str, timeout: Duration) -> Result<Option<Response<Body>>, Failure> {
         let mut authorization = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let ask = |authorization: Option<&String>| {
@@ -233,7 +235,7 @@ impl Registry {
         }
     }
 
-    /// Explains an error of the registry, and notes the pause that it asks for.
+    /// Converts an error response to a failure, and records any backoff that it requests.
     fn trouble(&self, response: Response<Body>) -> Failure {
         let status = response.status();
         let asked = response.headers().get("retry-after").and_then(|value| value.to_str().ok());
@@ -252,7 +254,7 @@ impl Registry {
         self.refusal(format!("answers {status} {message}").trim_end())
     }
 
-    /// Answers a challenge of the registry with the header for further requests.
+    /// Handles a `WWW-Authenticate` challenge, and returns the `Authorization` header for further requests.
     fn sign_in(&self, challenge: &str) -> Result<Option<String>, Failure> {
         let login = login::of(&self.reference, self.logins.as_deref())?;
         let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
@@ -386,7 +388,7 @@ mod tests {
         assert!(registry.find("busy").unwrap_err().to_string().contains("429 Too Many Requests pull limit"));
     }
 
-    /// Answers as a registry with a token service, a list of referrers in two pages, and blobs elsewhere.
+    /// Responds as a mock registry with a token service, a two-page referrers list, and redirects for blobs.
     fn answer(host: &str, head: &[String]) -> (String, String) {
         let path = head[0].split(' ').nth(1).unwrap();
         let has_token = head.iter().any(|line| line == "authorization: Bearer t");

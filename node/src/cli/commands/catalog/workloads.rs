@@ -1,4 +1,4 @@
-//! The images that Kubernetes manifests and Helm charts name.
+//! Extraction of the image references in Kubernetes manifests and Helm charts.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -64,7 +64,7 @@ fn run_helm(command: Command) -> Result<Vec<u8>, String> {
     })
 }
 
-/// The parser limits the depth of a value.
+/// Recursively collects the image references in `value`. The parser's depth limit bounds the recursion.
 fn collect(value: &Value, names: &mut BTreeSet<String>) {
     let containers =
         CONTAINERS.iter().flat_map(|list| items(&value[list])).map(|container| &container["image"]);

@@ -1,4 +1,4 @@
-//! `cluster` runs the Kubernetes cluster of a site, beside its edge.
+//! `cluster` reconciles a site's Kubernetes cluster, as a separate process next to its edge.
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -24,19 +24,19 @@ use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
 const ROUTE: &str = "/v1/cluster";
-/// Interval at which the edge hears from this process, even without news.
+/// Heartbeat interval: the process reports to the edge at least this often, even if nothing changed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
-/// Pause after the edge has not answered.
+/// Delay before retrying after a failed request to the edge.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// After this time without its edge, the process leaves the cluster to the other nodes of the site.
+/// Time without contact with its edge after which the process yields the cluster to the site's other nodes.
 const ALONE_MAX: Duration = Duration::from_secs(60);
-/// File in the data directory that keeps two processes of one node apart.
+/// Lock file in the data directory that prevents two `cluster` processes for one node.
 const LOCK_FILE: &str = "cluster.lock";
 
-/// Run the Kubernetes cluster of a site, beside its edge
+/// Reconcile a site's Kubernetes cluster, running next to its edge
 ///
-/// The process applies the apps and objects of the site's profiles, restores drift, and prunes what they no longer
-/// name. It needs no hub. Of several nodes of a site, one at a time does that. Charts need helm.
+/// The process applies the apps and objects of the site's profiles, corrects drift, and prunes objects that they no
+/// longer list. It needs no hub. If the site has several nodes, only one is active at a time. Charts need helm.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -44,27 +44,28 @@ Examples:
   driftless cluster --data-dir /var/lib/driftless            # in a pod, with its service account
   driftless cluster --data-dir edge --leave")]
 pub struct Cluster {
-    /// The kubeconfig of the cluster; the service account of the pod unless given
+    /// Kubeconfig of the cluster [default: the pod's service account]
     #[arg(id = "cluster-kubeconfig", value_name = "KUBECONFIG", env = "DRIFTLESS_CLUSTER_KUBECONFIG")]
     pub kubeconfig: Option<PathBuf>,
-    /// The directory with the files that Secrets name [default: secrets in the data directory]
+    /// Directory with the files that Secrets refer to [default: secrets in the data directory]
     #[arg(long, value_name = "DIR", env = "DRIFTLESS_SECRETS_DIR")]
     pub secrets_dir: Option<PathBuf>,
-    /// The namespace of the Lease and the ApplySet, equal at all nodes of the site [default: driftless-system]
+    /// Namespace of the Lease and the ApplySet; must be the same at all nodes of the site [default: driftless-system]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_CLUSTER_NAMESPACE")]
     pub cluster_namespace: Option<String>,
-    /// The time that a failing pod or an absent API server gets before it counts as a failure [default: 30s]
+    /// Grace period before a failing pod or an unreachable API server counts as a failure [default: 30s]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_GRACE")]
     pub grace: Option<String>,
-    /// Tell the edge that this node no longer runs the cluster, and end; the cluster keeps its objects
+    /// Tell the edge that this node no longer manages the cluster, and exit; the cluster keeps its objects
     #[arg(long)]
     pub leave: bool,
-    /// End when standard input ends
+    /// Exit when standard input is closed
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
 }
 
-/// The edge's API. Its address may change with each start, so each failure opens the session again.
+/// Client for the edge's API. The edge's address may change on restart, so the kubeconfig is reloaded after each
+/// failure.
 struct Line {
     global: Global,
     session: watch::Sender<Arc<Session>>,
@@ -91,7 +92,8 @@ impl Cluster {
         let is_in_pod = self.kubeconfig.is_none();
         let kubernetes = Arc::new(kubernetes::Client::new(self.kubeconfig));
         if is_in_pod {
-            // A file may appear later, when the cluster starts. A service account does not.
+            // Fail early only in a pod: a kubeconfig file may appear once the cluster starts, but a service account
+            // cannot.
             kubernetes::Kubernetes::connect(&*kubernetes)
                 .await
                 .map_err(|lost| Failure::Usage(lost.message))?;
@@ -113,7 +115,8 @@ impl Line {
         Arc::clone(&self.session.borrow())
     }
 
-    /// Passes each goal on. It ends only if the node is no edge that knows clusters.
+    /// Long-polls the edge for the desired cluster state and publishes it to `goals`. Returns only on a permanent
+    /// error, for example if the node is not an edge with cluster support.
     async fn follow(
         &self,
         goals: &watch::Sender<Option<Arc<Goal>>>,
@@ -152,12 +155,12 @@ impl Line {
                 Ok(session) => drop(self.session.send_replace(Arc::new(session))),
                 Err(failure) => tracing::debug!(error = %failure, "the edge's kubeconfig cannot be read"),
             }
-            // An edge that starts again needs the last report.
+            // Resend the last report, which a restarted edge has lost.
             reports.send_modify(|_| {});
         }
     }
 
-    /// Sends each report to the edge.
+    /// Sends each cluster report to the edge, and repeats the last one as a heartbeat.
     async fn tell(&self, reports: &watch::Sender<Report>) -> Result<(), Failure> {
         let mut news = reports.subscribe();
         let mut has_failed = false;
@@ -180,7 +183,7 @@ impl Line {
                     ASK_AGAIN
                 }
             };
-            // After the pause, the same report shows that this process lives.
+            // On timeout, the same report is sent again as a heartbeat.
             let _ = timeout(pause, news.changed()).await;
         }
     }
@@ -202,7 +205,7 @@ impl Content for Line {
                 .await
                 .map_err(why)?;
             let mut bytes = vec![];
-            // The reader of manifests refuses a larger one, and names its limit.
+            // Read just past the limit: the manifest parser then rejects the input and names the limit.
             while bytes.len() <= INPUT_BYTES_MAX
                 && let Some(more) = download.next().await.map_err(why)?
             {
@@ -216,7 +219,7 @@ impl Content for Line {
 fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join(LOCK_FILE);
     let failed = |error| Failure::io("lock", path.display().to_string(), error);
-    // Another user may have made the file. A lock needs only the right to read.
+    // Another user may own the file, and locking needs only read permission.
     let file = File::open(&path).or_else(|_| File::create(&path)).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),

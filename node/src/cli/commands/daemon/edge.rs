@@ -32,10 +32,10 @@ Examples:
 
 A setting comes from its flag, else from DRIFTLESS_…, else from the file, whose keys are the flags' names.")]
 pub struct Edge {
-    /// The site, at the first start; the token's unless given
+    /// Site to join at the first start [default: the token's site]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_SITE")]
     pub site: Option<String>,
-    /// The node's name within its site, at the first start; the host's unless given
+    /// Name of the node within its site, fixed at the first start [default: the host name]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_NODE")]
     pub node: Option<String>,
     /// A join token, as @FILE, at the first start
@@ -52,26 +52,25 @@ pub struct Edge {
     /// The address to listen on for QUIC from nodes of the site; port 0 takes a free one [default: 0.0.0.0:0]
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_LISTEN", value_parser = settings::address)]
     pub listen: Option<SocketAddr>,
-    /// Keep the configuration in this directory
+    /// Render the active configuration as files in this directory
     ///
     /// The files are config.json, config.yaml, config.env and config.hash. The edge reports edits as drift, and
-    /// restores the files unless a profile says otherwise.
+    /// restores the files unless a profile sets another drift mode.
     #[arg(long, value_name = "DIR", env = "DRIFTLESS_RENDER")]
     pub render: Option<PathBuf>,
-    /// Run this command after the configuration changed
+    /// Command to run after the configuration has changed
     ///
-    /// DRIFTLESS_CONFIG_DIR names the directory with the files of the configuration. If the command does not exit
-    /// with 0, the site reports that it does not run the configuration. The edge then runs the command again, also if
-    /// the change is taken back.
+    /// DRIFTLESS_CONFIG_DIR names the directory with the rendered files. Unless the command exits with 0, the site
+    /// reports the configuration as not applied, and the edge runs the command again, even if the change is reverted.
     #[arg(long, value_name = "CMD", env = "DRIFTLESS_ON_CHANGE")]
     pub on_change: Option<String>,
     /// The time limit for the --on-change command [default: 60s]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_ON_CHANGE_TIMEOUT")]
     pub on_change_timeout: Option<String>,
-    /// Run this command to check the application; exit code 0 means healthy
+    /// Health check command for the application; exit code 0 means healthy
     ///
-    /// Rollouts go on only while it passes. It may print the values that really run, in the form of config.json. The
-    /// edge reports differences as drift.
+    /// Rollouts proceed only while it passes. It may print the values that the application actually uses, in the format
+    /// of config.json, and the edge reports differences as drift.
     #[arg(long, value_name = "CMD", env = "DRIFTLESS_CHECK")]
     pub check: Option<String>,
     /// The interval between runs of the --check command [default: 30s]
@@ -80,7 +79,7 @@ pub struct Edge {
     /// The time limit for the --check command [default: 10s]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_CHECK_TIMEOUT")]
     pub check_timeout: Option<String>,
-    /// The time that the application gets to pass its check after a change [default: 30s]
+    /// Grace period for the application to pass its check after a change [default: 30s]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_CHECK_GRACE")]
     pub check_grace: Option<String>,
     /// Run this command to list the site's machines: it prints Machines, or a Kubernetes NodeList

@@ -32,7 +32,7 @@ Examples:
 
 A setting comes from its flag, else from DRIFTLESS_…, else from the file, whose keys are the flags' names.")]
 pub struct Hub {
-    /// The hub's name, at the first start; the host's unless given
+    /// Name of the hub, fixed at the first start [default: the host name]
     #[arg(long, value_name = "NAME", env = "DRIFTLESS_NAME")]
     pub name: Option<String>,
     /// The region that the hub serves, at the first start [default: the join token's, or default]
@@ -41,10 +41,10 @@ pub struct Hub {
     /// The address to listen on for QUIC; port 0 takes a free one [default: 0.0.0.0:7420]
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_LISTEN", value_parser = settings::address)]
     pub listen: Option<SocketAddr>,
-    /// HOST:PORT at which others reach the hub; may be repeated [default: where it listens]
+    /// HOST:PORT at which other nodes dial the hub; may be repeated [default: the listening address]
     ///
-    /// Give this option if others reach this machine at an address other than its own. Later starts and
-    /// snapshots keep the value; `auto` returns to the listening address.
+    /// Set this if the hub is reached through an address other than its own, as behind NAT. Later starts and snapshots
+    /// keep the value; `auto` resets it to the listening address.
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_ADVERTISE", value_delimiter = ',')]
     pub advertise: Vec<String>,
     /// A join token, as @FILE; without one the first start creates a fleet
