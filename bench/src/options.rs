@@ -1,4 +1,4 @@
-//! Options that all measurements share.
+//! Command-line options shared by all measurements.
 
 use std::path::{Path, PathBuf};
 
@@ -6,45 +6,45 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use driftless_core::store::{DiskOptions, StoreEngine};
 
-/// Options that all measurements share.
+/// Command-line options shared by all measurements.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Options {
-    /// Use small sizes, to test that everything runs in a minute or two; the figures mean little.
+    /// Use small sizes for a smoke test of a minute or two; the results are not meaningful
     #[arg(long, global = true)]
     pub(crate) quick: bool,
-    /// Write figures with their environment (JSON) and plots (SVG) into this directory, for `report`.
+    /// Write results (JSON) and plots (SVG) to this directory, for `report`
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
-    /// The directory for stores; the system's temporary directory unless given.
+    /// Directory for stores [default: the system's temporary directory]
     #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The directory for the stores of edges in this process, such as /dev/shm; beside the others unless given.
+    /// Directory for the stores of in-process edges, such as /dev/shm [default: same as --dir]
     ///
-    /// Fifty edges on one disk delay each other, which those of a fleet do not.
+    /// Fifty edges on one disk slow each other down, unlike the edges of a real fleet.
     #[arg(long, global = true, value_name = "DIR")]
     edge_dir: Option<PathBuf>,
-    /// The engine for the stores of embedded, flash, reopen, soak and the edges of memory and rollouts: sled or redb; sled unless given.
+    /// Storage engine, sled or redb, for embedded, flash, reopen, soak and the edges of memory and rollouts [default:
+    /// sled]
     #[arg(long, global = true, value_name = "ENGINE")]
     pub(crate) store: Option<StoreEngine>,
-    /// The driftless binary whose memory is measured, such as target/dist/driftless; the one beside this program
-    /// unless given.
+    /// The driftless binary to measure, such as target/dist/driftless [default: the one next to this program]
     #[arg(long, global = true, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// The number of edges.
+    /// Number of edges
     #[arg(long, global = true)]
     pub(crate) edges: Option<usize>,
-    /// The number of rounds for timed measurements; medians are reported.
+    /// Number of rounds for timed measurements; the median is reported
     #[arg(long, global = true)]
     pub(crate) repeat: Option<usize>,
 }
 
 impl Options {
-    /// Returns `quick` in a smoke run, else `full`.
+    /// Returns `quick` if `--quick` was given, otherwise `full`.
     pub(crate) fn size<T>(&self, quick: T, full: T) -> T {
         if self.quick { quick } else { full }
     }
 
-    /// Returns the name of a section about stores: the command, and the engine unless it is the default.
+    /// Returns the report section name for `command`, with the storage engine appended unless it is the default.
     pub(crate) fn section(&self, command: &str) -> String {
         match self.store {
             Some(engine) if engine != StoreEngine::default() => format!("{command}-{engine}"),
@@ -62,8 +62,8 @@ impl Options {
         self.out.as_deref()
     }
 
-    /// Returns the driftless binary to measure. The default is the one beside this program, where `cargo build` puts
-    /// both.
+    /// Returns the path of the `driftless` binary to measure. By default it is next to this program, where
+    /// `cargo build` puts both.
     pub(crate) fn program(&self) -> anyhow::Result<PathBuf> {
         let beside = std::env::current_exe()?.with_file_name("driftless");
         let program = self.program.clone().unwrap_or(beside);
@@ -80,17 +80,17 @@ impl Options {
         self.repeat.unwrap_or(self.size(1, 5)).max(1)
     }
 
-    /// Makes a directory for stores. Dropping it removes the directory.
+    /// Creates a temporary directory for stores, removed on drop.
     pub(crate) fn scratch(&self) -> anyhow::Result<tempfile::TempDir> {
         scratch_in(&self.root())
     }
 
-    /// Makes a directory for the stores of edges.
+    /// Creates a temporary directory for the stores of edges, removed on drop.
     pub(crate) fn edge_scratch(&self) -> anyhow::Result<tempfile::TempDir> {
         scratch_in(&self.edge_dir.clone().unwrap_or_else(|| self.root()))
     }
 
-    /// Returns the command that repeats a section with these options, without the directory for results.
+    /// Returns the command line that reproduces the section `name` with these options, omitting `--out`.
     pub(crate) fn command(&self, name: &str) -> String {
         let options = Self { out: None, ..self.clone() };
         ["driftless-bench", name]

@@ -1,4 +1,4 @@
-//! Results of a run, printed as tables and written as JSON and plots.
+//! Benchmark results: printed as tables, and written as JSON and SVG plots.
 
 #![expect(clippy::print_stdout, reason = "the tables are the output of this program")]
 
@@ -16,10 +16,10 @@ use crate::report::environment::Environment;
 use crate::report::plot::Plot;
 use crate::report::samples::{Interval, Samples};
 
-/// The confidence of an interval around a median of rounds.
+/// Confidence level of the interval reported around a median of rounds.
 const CONFIDENCE: f64 = 0.9;
 
-/// The figures of one measurement.
+/// Results of one measurement: its figures, tables, plots and failed requirements.
 #[derive(Debug)]
 pub(crate) struct Section {
     name: String,
@@ -35,11 +35,11 @@ struct Figure {
     what: String,
     value: f64,
     unit: &'static str,
-    /// The interval around a median of rounds.
+    /// Confidence interval, if the value is a median of several rounds.
     interval: Option<Interval>,
 }
 
-/// A table of figures, with a name for each row and a unit for each column.
+/// A table of measured values, with named rows and columns.
 #[derive(Debug, Clone)]
 pub(crate) struct Table {
     title: String,
@@ -48,7 +48,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Makes a table. The first column has the names of the rows, and `columns` names the others.
+    /// Creates an empty table. `columns` names the value columns, which follow the column of row names.
     pub(crate) fn new(title: impl Into<String>, columns: Vec<String>) -> Self {
         Self { title: title.into(), columns, rows: vec![] }
     }
@@ -89,26 +89,26 @@ impl Section {
         self.figures.is_empty() && self.tables.is_empty()
     }
 
-    /// Makes a section for a measurement, with a sentence about it.
+    /// Creates an empty section for a measurement. `about` describes its setup in one sentence.
     pub(crate) fn new(name: impl Into<String>, about: impl Into<String>) -> Self {
         let name = name.into();
         let about = about.into();
         Self { name, about, figures: vec![], tables: vec![], plots: vec![], failures: vec![] }
     }
 
-    /// Adds a figure.
+    /// Adds a single measured value with its label and unit.
     pub(crate) fn figure(&mut self, what: impl Into<String>, value: f64, unit: &'static str) {
         self.figures.push(Figure { what: what.into(), value, unit, interval: None });
     }
 
-    /// Adds the median of observations; nothing if there are none.
+    /// Adds the median of `samples` as a figure, unless there are none.
     pub(crate) fn median(&mut self, what: impl Into<String>, samples: &Samples, unit: &'static str) {
         if let Some(median) = samples.median() {
             self.figure(what, median, unit);
         }
     }
 
-    /// Adds the median of rounds, with its confidence interval.
+    /// Adds the median of one value per round as a figure, with its confidence interval.
     pub(crate) fn rounds(&mut self, what: impl Into<String>, rounds: &Samples, unit: &'static str) {
         if let Some(value) = rounds.median() {
             // A single round gives no interval.
@@ -117,8 +117,8 @@ impl Section {
         }
     }
 
-    /// Adds the distribution of observations as a row. All rows with one unit share a table. It adds nothing without
-    /// observations.
+    /// Adds a row with the distribution of `samples` (count, minimum, median, mean, p90, p99, maximum), unless there
+    /// are none. Rows with the same unit share a table.
     pub(crate) fn spread(&mut self, what: &str, samples: &Samples, unit: &'static str) {
         if samples.len() == 0 {
             return;
@@ -157,12 +157,12 @@ impl Section {
         self.failures.push(what);
     }
 
-    /// Returns the failed requirements.
+    /// Returns the failed requirements joined into one message, or `None` if there are none.
     pub(crate) fn failed(&self) -> Option<String> {
         (!self.failures.is_empty()).then(|| self.failures.join("; "))
     }
 
-    /// Prints the tables.
+    /// Prints the section's figures and tables to standard output.
     pub(crate) fn print(&self) {
         println!("\n{}: {}", self.name, self.about);
         let width = self.figures.iter().map(|figure| figure.what.chars().count()).max().unwrap_or(0);
@@ -207,22 +207,22 @@ impl Section {
     }
 }
 
-/// Prints the environment of the figures.
+/// Prints the machine and software on which the results were measured.
 pub(crate) fn print_environment(environment: &Environment) {
     println!("{environment}");
 }
 
-/// Writes a file.
+/// Writes `text` to a file, naming the path in any error.
 pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Formats an interval for people.
+/// Formats a confidence interval as `LOW to HIGH, N %`.
 pub(crate) fn between(Interval { low, high, confidence }: Interval) -> String {
     format!("{} to {}, {:.0} %", shown(low), shown(high), 100.0 * confidence)
 }
 
-/// Formats a number with its significant digits, and with separated thousands.
+/// Formats a number with about three significant digits and thousands separators.
 pub(crate) fn shown(value: f64) -> String {
     let digits = match value.abs() {
         value if value >= 100.0 || value.fract() == 0.0 => 0,

@@ -1,4 +1,4 @@
-//! Tools that measurements share: processes, links and workloads.
+//! Benchmark harness shared by the measurements: child processes, simulated links and workloads.
 
 pub(crate) mod ask;
 pub(crate) mod child;

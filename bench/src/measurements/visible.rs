@@ -1,4 +1,4 @@
-//! The time from a change on a hub until edges show it, over QUIC.
+//! Latency from a change at a hub until it is visible at edges, over QUIC.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +14,14 @@ use crate::report::samples::Samples;
 use crate::rig::fleet::{Hub, join_edge, wait_events};
 use crate::rig::workload;
 
-/// Pause between two changes, so that each travels alone. Edges apply and report a change for a while.
+/// Pause between changes, long enough for edges to apply and report one before the next is sent.
 const PAUSE: Duration = Duration::from_millis(300);
-/// Longest wait for a change.
+/// Timeout for a change to reach an edge.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Profiles that the edges hold.
+/// Number of profiles that the edges replicate.
 const PROFILES: usize = 100;
 
-/// One change, seen at one edge.
+/// A changed value, and when it became visible at one edge.
 struct Seen {
     value: u64,
     at: Instant,
@@ -100,7 +100,7 @@ fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// Reports each new value that an edge shows. The edge's commits wake this task.
+/// Sends each new value of the first profile at an edge to `seen`. The task is woken by the edge's commits.
 fn watch(edge: &Daemon, seen: mpsc::Sender<Seen>) -> impl Future<Output = ()> + Send + 'static {
     let owner = edge.runtime().owner.clone();
     let mut positions = edge.runtime().positions();

@@ -21,11 +21,11 @@ use crate::rig::process::cpu_seconds;
 use crate::rig::progress::Progress;
 use crate::rig::relay::{Passed, Relay};
 
-/// Time without datagrams after which a link is at rest. QUIC delays acknowledgements for less time.
+/// Time without datagrams after which a link counts as idle. It exceeds QUIC's acknowledgement delay.
 const REST: Duration = Duration::from_millis(150);
-/// Longest wait for a link to come to rest.
+/// Timeout for a link to become idle.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Writers that make a burst.
+/// Number of concurrent writers in a burst.
 const WRITERS: u64 = 64;
 
 /// Measures a hub in its own process, with edges in this one. One edge is behind the relay.
@@ -54,19 +54,19 @@ async fn run(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// A hub, an edge behind the relay, and other edges.
+/// Setup of the `wire` measurement: a hub, one measured edge behind the relay, and other edges.
 struct Rig {
     hub: Hub,
     relay: Relay,
     measured: Daemon,
-    /// The options to restart the measured edge.
+    /// Options with which the measured edge is restarted.
     options: EdgeOptions,
     others: Vec<Daemon>,
     profiles: usize,
 }
 
 impl Rig {
-    /// Starts all nodes. It waits until every edge holds the profiles and the link is at rest.
+    /// Starts all nodes, and waits until every edge has the profiles and the link is idle.
     async fn start(hub_dir: &Path, edge_dir: &Path, edges: usize, profiles: usize) -> anyhow::Result<Self> {
         let mut progress = Progress::new("wire, edges that joined", edges as u64);
         let mut hub = Hub::start(hub_dir).await?;
@@ -94,7 +94,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Measures one change at a time.
+    /// Measures the traffic of single changes.
     async fn changes(&mut self, section: &mut Section, changes: u64) -> anyhow::Result<()> {
         let made = self.hub.events().await?;
         let mut bytes = vec![];
@@ -115,7 +115,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Measures many changes by many writers.
+    /// Measures the traffic, rate and hub CPU of a burst from many concurrent writers.
     async fn burst(&mut self, section: &mut Section, burst: u64) -> anyhow::Result<()> {
         let pid = self.hub.pid()?;
         let cpu = cpu_seconds(pid)?;
@@ -147,7 +147,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Measures the API during another burst. Its client has a thread of its own, apart from the edges.
+    /// Measures API latency during another burst. The client runs on its own thread, separate from the edges.
     async fn reads_in_burst(
         &mut self,
         section: &mut Section,
@@ -160,7 +160,7 @@ impl Rig {
         let reads = tokio::task::spawn_blocking(move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
                 let prober = Prober::start(&hub_dir).await?;
-                // The burst has failed if the other ends are gone.
+                // Ignore channel errors: they only occur if the burst has already failed.
                 let _ = (ready.send(()), is_over.await);
                 prober.stop().await
             })
@@ -174,7 +174,7 @@ impl Rig {
         rest(&self.relay).await
     }
 
-    /// Measures a reconnect of the edge without missed changes.
+    /// Measures a restart and reconnect of the edge when it has missed no changes.
     async fn reconnect(mut self, section: &mut Section) -> anyhow::Result<Self> {
         let before = self.relay.passed();
         self.measured.stop().await?;
@@ -190,12 +190,12 @@ impl Rig {
         Ok(self)
     }
 
-    /// Measures a reconnect of the edge after many missed changes.
+    /// Measures the edge's catch-up after it has missed a burst of changes.
     async fn catch_up(mut self, section: &mut Section, burst: u64) -> anyhow::Result<Self> {
         self.measured.stop().await?;
         rest(&self.relay).await?;
         let (events, _) = self.hub.burst(burst, self.profiles, WRITERS).await?;
-        // The other edges finish first, because they share the processors. In a real fleet they would not.
+        // Let the other edges finish first, because unlike in a real fleet they share this machine's CPUs.
         for edge in &self.others {
             wait_events(edge, events).await?;
         }
@@ -228,7 +228,7 @@ fn direction(section: &mut Section, what: &str, passed: Passed) {
     section.figure(format!("{what}, to the edge"), passed.down as f64, "B");
 }
 
-/// Waits until no datagrams pass.
+/// Waits until no datagram has passed the relay for `IDLE_AFTER`.
 async fn rest(relay: &Relay) -> anyhow::Result<()> {
     let at_rest = async {
         let mut before = relay.passed().datagrams;
@@ -240,5 +240,5 @@ async fn rest(relay: &Relay) -> anyhow::Result<()> {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, at_rest).await.context("a link that is never at rest")
+    tokio::time::timeout(PATIENCE, at_rest).await.context("the link never became idle")
 }

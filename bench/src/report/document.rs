@@ -1,20 +1,19 @@
-//! Writes `docs/BENCHMARKS.md` from a template and the results of runs. People write the text, and this module
-//! inserts every figure.
+//! Generates `docs/BENCHMARKS.md` from a hand-written template and the results of runs, which supply every number.
 //!
-//! A template is Markdown with directives between double braces. Each names a section:
+//! The template is Markdown with directives in double braces. Most name a result section, `wire` in these examples:
 //!
-//! | directive | becomes |
+//! | directive | expands to |
 //! | --- | --- |
-//! | `{{environment}}` | the machine and versions of the results |
-//! | `{{command wire}}` | the command, and the time of its run |
-//! | `{{about wire}}` | a sentence about the measurement |
-//! | `{{figures wire}}` | a table of all figures |
+//! | `{{environment}}` | the machines and software versions of all results |
+//! | `{{command wire}}` | the command line, and the date of its run |
+//! | `{{about wire}}` | the description of the measurement |
+//! | `{{figures wire}}` | a table of all its figures |
 //! | `{{tables wire}}` | its other tables |
 //! | `{{plots wire}}` | its plots |
-//! | `{{value wire: the name of a figure}}` | one figure and its unit, within text |
-//! | `{{cell wire: the name of a row / the name of a column}}` | one value of its tables |
+//! | `{{value wire: the name of a figure}}` | one figure with its unit, inline |
+//! | `{{cell wire: the name of a row / the name of a column}}` | one cell of its tables |
 //!
-//! The document marks missing results. An unknown directive is an error.
+//! Missing results are marked in the document. An unknown directive is an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,10 +26,10 @@ use super::{between, cell, shown};
 use crate::report;
 
 const TEMPLATE: &str = include_str!("../../BENCHMARKS.template.md");
-/// The text in place of a missing result.
+/// Placeholder for a missing result.
 const MISSING: &str = "*not measured*";
 
-/// Writes the document, with its plots beside it.
+/// Writes `BENCHMARKS.md` into `to`, and copies the plots to `to/figures`.
 pub(crate) fn write(results: &Path, to: &Path) -> anyhow::Result<()> {
     let results_by_name = read(results)?;
     ensure!(!results_by_name.is_empty(), "no results in {}: run a measurement with --out", results.display());
@@ -38,7 +37,7 @@ pub(crate) fn write(results: &Path, to: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(&figures).with_context(|| format!("making {}", figures.display()))?;
     for result in results_by_name.values() {
         for file in list(&result["section"]["plots"]).iter().filter_map(|plot| plot["file"].as_str()) {
-            // Source and target may be one file, which a copy would truncate. The text is therefore read first.
+            // Read before writing: source and target may be the same file, which a copy would truncate.
             let from = results.join(file);
             let shown = figures.join(file);
             let plot =
@@ -49,7 +48,7 @@ pub(crate) fn write(results: &Path, to: &Path) -> anyhow::Result<()> {
     report::write(&to.join("BENCHMARKS.md"), &filled(TEMPLATE, &results_by_name)?)
 }
 
-/// Results by the name of their section, as [`crate::report::Section::write`] wrote them.
+/// Results by section name, as written by [`crate::report::Section::write`].
 type Results = BTreeMap<String, Value>;
 
 fn read(dir: &Path) -> anyhow::Result<Results> {
@@ -87,7 +86,7 @@ fn expanded(directive: &str, results: &Results) -> anyhow::Result<String> {
         return Ok(environment(results));
     }
     let (name, figure) = argument.split_once(':').unwrap_or((argument, ""));
-    ensure!(!name.is_empty(), "a section is named");
+    ensure!(!name.is_empty(), "the directive needs a section name");
     let Some(result) = results.get(name) else { return Ok(MISSING.to_owned()) };
     let section = &result["section"];
     Ok(match verb {
@@ -112,7 +111,7 @@ fn expanded(directive: &str, results: &Results) -> anyhow::Result<String> {
     })
 }
 
-/// Lists each machine with its versions once. It adds a warning for small sizes or a slow build.
+/// Lists each distinct machine with its software versions, and warns about results from `--quick` runs or debug builds.
 fn environment(results: &Results) -> String {
     let machines: BTreeSet<String> = results
         .values()
@@ -158,7 +157,8 @@ fn command(result: &Value) -> String {
     )
 }
 
-/// Lists figures in rows. If all names have the form `RUN: WHAT`, each run gets a column.
+/// Renders a section's figures as a Markdown table. If all labels have the form `RUN: WHAT`, each run gets its own
+/// column.
 fn figures(section: &Value) -> String {
     let figures = list(&section["figures"]);
     let whole = |figure| text(figure, "what").trim();

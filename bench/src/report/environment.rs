@@ -1,4 +1,4 @@
-//! The environment of a run.
+//! The machine and software on which a benchmark runs.
 
 use std::fmt;
 use std::path::Path;
@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use super::samples::Samples;
 
-/// The number of signatures to verify for the speed of the machine, and the signed message.
+/// Number of signature verifications timed to calibrate the machine's speed.
 const CHECKS: usize = 501;
 const MESSAGE: &[u8] = b"one of many";
 
-/// The machine, the software and the time of a run. Unavailable values are `unknown`.
+/// Machine, software versions and date of a benchmark run. Unavailable values are `unknown`.
 #[derive(Debug)]
 pub(crate) struct Environment {
     cpus: usize,
@@ -27,7 +27,7 @@ pub(crate) struct Environment {
     load: String,
     date: String,
     arguments: String,
-    /// The current speed of the machine: microseconds for one Ed25519 verification.
+    /// Calibration of the machine's current speed: microseconds per Ed25519 verification.
     signature_us: f64,
 }
 
@@ -97,7 +97,7 @@ fn cpu() -> Option<String> {
     Some(line.split_once(':')?.1.trim().to_owned())
 }
 
-/// Returns the type of the file system that holds `dir`. The mount with the longest matching path decides.
+/// Returns the type of the file system that contains `dir`, from the mount with the longest matching path.
 fn filesystem(dir: &Path) -> Option<String> {
     let dir = dir.canonicalize().ok()?;
     let mounts = std::fs::read_to_string("/proc/self/mounts").ok()?;

@@ -1,8 +1,8 @@
-//! Plots as SVG: lines and bars, with axes, units and a title.
+//! Line and bar plots as SVG, with axes, units and a title.
 //!
-//! This module decides the look of a plot, and the measurement decides its content. Labels are SVG text, not shapes.
-//! Most people can tell the colours apart (Okabe and Ito), and every series has its own marker. The white background
-//! works on any page and in print.
+//! Measurements supply the data, and this module the appearance. Labels are SVG text, not outlines. The palette is
+//! colour-blind safe (Okabe and Ito), each series has its own marker, and the white background works on any page and in
+//! print.
 
 mod scale;
 mod svg;
@@ -14,10 +14,10 @@ use svg::Canvas;
 
 pub(crate) use scale::Scale;
 
-/// The content of a plot.
+/// A line or bar plot: its labels, scales and data.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Plot {
-    /// The name of the plot's file.
+    /// Suffix of the plot's file name, `SECTION-NAME.svg`.
     pub(crate) name: &'static str,
     pub(crate) title: String,
     /// The label of the horizontal axis, with its unit.
@@ -28,34 +28,34 @@ pub(crate) struct Plot {
     pub(crate) content: Content,
 }
 
-/// Lines through points, or groups of bars.
+/// The data of a plot: line series or grouped bars.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Content {
     Lines { x_scale: Scale, series: Vec<Line> },
     Bars { groups: Vec<String>, series: Vec<Bars> },
 }
 
-/// The points of one line, from left to right.
+/// One series of a line plot, with its points from left to right.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Line {
     pub(crate) name: String,
     pub(crate) points: Vec<(f64, f64)>,
 }
 
-/// One bar in each group, with `None` for a missing value.
+/// One series of a bar plot: a value for each group, or `None` if it is missing.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Bars {
     pub(crate) name: String,
     pub(crate) values: Vec<Option<f64>>,
 }
 
-/// Most ticks on an axis.
+/// Maximum number of ticks on an axis.
 const TICKS_MAX: usize = 7;
 /// The share of a group's width that its bars take.
 const GROUP_SHARE: f64 = 0.75;
 
 impl Plot {
-    /// Makes bars of the median and the tail for several kinds of observations, in one unit.
+    /// Creates a bar plot of p50, p90 and p99 for each named set of samples, all in `unit`.
     pub(crate) fn percentiles(
         name: &'static str,
         title: &str,
@@ -80,10 +80,10 @@ impl Plot {
         }
     }
 
-    /// Returns the plot as an SVG document. It panics if a value is outside its axis.
+    /// Renders the plot as an SVG document. Panics if it has no values or one is outside its axis.
     pub(crate) fn svg(&self) -> String {
         let values = self.values();
-        assert!(!values.is_empty(), "a figure shows something");
+        assert!(!values.is_empty(), "a plot needs at least one value");
         let y = scale::Axis::over(self.y_scale, values, TICKS_MAX);
         let mut canvas = Canvas::new(&self.title, &self.x, &self.y);
         canvas.vertical(&y);

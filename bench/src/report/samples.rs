@@ -1,13 +1,13 @@
-//! Statistics of observations.
+//! Order statistics of measured samples.
 //!
-//! All values come from the sorted observations, without an assumed distribution. Only the median of an even number
-//! is interpolated.
+//! No distribution is assumed. Only the median of an even number of samples is interpolated.
 
 /// Sorted observations, none of them NaN.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Samples(Vec<f64>);
 
-/// Most observations that [`Samples::median_interval`] accepts. It is meant for rounds, which are few.
+/// Maximum number of samples that [`Samples::median_interval`] accepts. It is meant for the few rounds of a
+/// measurement.
 const ROUNDS_MAX: usize = 1_000;
 
 /// A confidence interval for the true median.
@@ -30,11 +30,11 @@ impl Samples {
         }
     }
 
-    /// Returns the smallest observation that at least `percent` of all do not exceed (nearest rank); `None` without
-    /// observations.
+    /// Returns the nearest-rank percentile: the smallest observation that at least `percent` % of all do not exceed.
+    /// `None` if there are no observations.
     pub(crate) fn percentile(&self, percent: f64) -> Option<f64> {
         assert!((0.0..=100.0).contains(&percent), "a percentage");
-        // The product comes first. In binary, 7 / 100 x 100 is more than 7, and 7 x 100 / 100 is exactly 7.
+        // Multiply first: in floating point, 7 / 100 x 100 exceeds 7, while 7 x 100 / 100 is exactly 7.
         let rank = (percent * self.0.len() as f64 / 100.0).ceil() as usize;
         self.0.get(rank.max(1) - 1).copied()
     }
@@ -59,17 +59,16 @@ impl Samples {
         self.0.len()
     }
 
-    /// Returns an interval that contains the true median with at least this confidence, for any distribution.
+    /// Returns a distribution-free confidence interval for the true median, or `None` if there are no observations.
     ///
-    /// The observations must be independent, as rounds of a measurement are. Events within one round are not. The
-    /// function returns the narrowest interval from the k-th smallest to the k-th largest observation. With too few
-    /// observations it returns their whole range, and the lower confidence of that. It returns `None` without
-    /// observations.
+    /// The observations must be independent, which holds for rounds of a measurement but not for events within one
+    /// round. The result is the narrowest interval from the k-th smallest to the k-th largest observation that reaches
+    /// `confidence`. With too few observations it is their whole range, with the lower confidence that this achieves.
     ///
-    /// Each observation is below the median with probability one half. The number of observations on one side
-    /// therefore has a binomial distribution (Conover, Practical Nonparametric Statistics, 3.2).
+    /// Each observation is below the median with probability one half, so the number on one side is binomially
+    /// distributed (Conover, Practical Nonparametric Statistics, 3.2).
     pub(crate) fn median_interval(&self, confidence: f64) -> Option<Interval> {
-        assert!((0.0..1.0).contains(&confidence), "a probability, and never certainty");
+        assert!((0.0..1.0).contains(&confidence), "confidence must be at least 0 and below 1");
         let count = self.0.len();
         assert!(count <= ROUNDS_MAX, "rounds, not events");
         let mut outside = 0.0;
@@ -99,7 +98,7 @@ impl FromIterator<f64> for Samples {
 }
 
 impl<'a> FromIterator<&'a Self> for Samples {
-    /// Joins the observations of several rounds.
+    /// Pools the observations of several rounds.
     fn from_iter<I: IntoIterator<Item = &'a Self>>(rounds: I) -> Self {
         rounds.into_iter().flat_map(|round| round.0.iter().copied()).collect()
     }

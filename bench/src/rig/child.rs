@@ -1,5 +1,5 @@
-//! Child processes of measurements. One role runs a hub as `driftless` does, and takes orders as lines of JSON on
-//! standard input. Other roles open a store in a fresh process.
+//! Entry points for the child processes of measurements. One role runs a hub as `driftless` does and takes commands as
+//! JSON lines on standard input. The others measure something in a fresh process.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,51 +22,51 @@ use crate::measurements::join::corpus;
 use crate::measurements::swarm::parts;
 use crate::measurements::{embedded, reopen, soak};
 
-/// The sites for which a token for many edges is valid: all that [`crate::rig::fleet::site`] names.
+/// Pattern of the sites that a multi-use token may create. It matches every name from [`crate::rig::fleet::site`].
 const SITES: &str = "store-*";
 
-/// The role of a child process.
+/// What a child process of the benchmark does.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum Role {
-    /// Runs a hub.
+    /// Run a hub that takes commands on standard input
     Hub {
-        /// The hub's QUIC address.
+        /// QUIC listen address
         listen: SocketAddr,
-        /// The hub's data directory.
+        /// The hub's data directory
         dir: PathBuf,
     },
-    /// Accepts QUIC connections as a hub does, and leaves them idle.
+    /// Accept QUIC connections as a hub does, and leave them idle
     Quic {
-        /// The hub's data directory.
+        /// The hub's data directory
         dir: PathBuf,
     },
-    /// Keeps the server's side of TLS handshakes, and reports their memory.
+    /// Complete TLS handshakes and report the memory of their server sides
     Tls {
-        /// The number of handshakes.
+        /// Number of handshakes
         count: usize,
-        /// The directory that holds the identities of the hub and of an edge.
+        /// Directory with the identities of a hub and an edge
         dir: PathBuf,
     },
-    /// Opens a store of `soak` and reports its contents.
+    /// Open a store of the soak test and report its contents
     Look {
-        /// The number of the node's key.
+        /// Index of the node's test key
         key: u16,
-        /// The store.
+        /// Store directory
         dir: PathBuf,
     },
-    /// Scans the table of an embedded store, and reports the cost.
+    /// Scan the table of an embedded store and report time and memory
     Scan {
-        /// The store.
+        /// Store directory
         dir: PathBuf,
     },
-    /// Projects the log of an embedded store, and reports the cost.
+    /// Consume the log of an embedded store and report time and memory
     Consume {
-        /// The store.
+        /// Store directory
         dir: PathBuf,
     },
-    /// Opens a store and reports the cost.
+    /// Open a store and report time and memory
     Reopen {
-        /// The store.
+        /// Store directory
         dir: PathBuf,
     },
 }
@@ -104,7 +104,7 @@ async fn stop(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     Ok(daemon.stop().await?)
 }
 
-/// Carries out the order in one line.
+/// Executes one JSON command from the parent process, and returns the reply.
 async fn obey(hub: &Arc<Daemon>, order: &Value) -> anyhow::Result<Value> {
     let number = |name: &str| order[name].as_u64().with_context(|| format!("{name} in {order}"));
     match order["do"].as_str() {
@@ -145,7 +145,8 @@ async fn write(hub: &Daemon, write: driftless_core::replica::Write) -> anyhow::R
     Ok(written?)
 }
 
-/// Creates documents that every site requests, with several writers. It returns the amount of data to send.
+/// Creates `documents` documents that every site replicates, using concurrent writers. Returns event counts and their
+/// compressed JSON size.
 async fn fill(hub: &Arc<Daemon>, documents: usize) -> anyhow::Result<Value> {
     const WRITERS: usize = 16;
     let mut json = vec![];
@@ -183,7 +184,7 @@ async fn fill(hub: &Arc<Daemon>, documents: usize) -> anyhow::Result<Value> {
     )
 }
 
-/// Changes profiles in turn, with several writers. Each writer waits until its own change is durable.
+/// Changes profiles round-robin from concurrent writers, each of which waits until its own change is durable.
 async fn burst(hub: &Arc<Daemon>, changes: u64, profiles: u64, writers: u64) -> anyhow::Result<Value> {
     let next = Arc::new(AtomicU64::new(0));
     let started = Instant::now();
@@ -212,14 +213,14 @@ async fn burst(hub: &Arc<Daemon>, changes: u64, profiles: u64, writers: u64) -> 
     Ok(reply)
 }
 
-/// Returns the number of profile events that the hub holds.
+/// Returns the number of profile events that the hub stores.
 async fn events(hub: &Daemon) -> anyhow::Result<Value> {
     let scope = Scope::profiles("default");
     let events = hub.runtime().owner.read_async(move |node| node.replica.vector(&scope).events()).await?;
     Ok(json!({"events": events}))
 }
 
-/// Returns the number of peers that hold everything in their interest.
+/// Returns the number of connected peers with no replication lag.
 async fn synced(hub: &Daemon) -> anyhow::Result<Value> {
     let count = hub.runtime().owner.read_async(|node| {
         let peers = node.engine.peers();

@@ -1,4 +1,4 @@
-//! What the disk gives a program that does nothing else.
+//! Raw disk baselines: append and fdatasync, with no store involved.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -8,15 +8,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Bytes of one append. An event with its signature takes about as many.
+/// Size of one append, about that of an event with its signature.
 pub(crate) const RECORD_BYTES: usize = 320;
 
-/// Appends to several files at once, and syncs them. Returns the milliseconds until the last sync of each round.
+/// In each round, appends to `files` files concurrently and fsyncs them. Returns each round's milliseconds until the
+/// last fsync.
 pub(crate) fn syncs(dir: &Path, files: usize, rounds: u64, pause: Duration) -> anyhow::Result<Vec<f64>> {
     let files = (0..files).map(|number| appended(dir, &format!("synced-{number}")));
     let files = files.collect::<anyhow::Result<Vec<File>>>()?;
     let start = Barrier::new(files.len());
-    // A thread that ended early would leave the others at the barrier.
+    // Collect errors instead of returning early, which would leave the other threads blocked at the barrier.
     let times = |mut file: &File| -> Vec<std::io::Result<(Instant, Instant)>> {
         let round = |_| {
             thread::sleep(pause);
@@ -44,7 +45,8 @@ pub(crate) fn syncs(dir: &Path, files: usize, rounds: u64, pause: Duration) -> a
     Ok(spans.into_iter().flatten().map(|(started, ended)| (ended - started).as_secs_f64() * 1e3).collect())
 }
 
-/// Returns the appends a second of writers that share a file. Each syncs its own, and the kernel groups the syncs.
+/// Returns the durable appends per second of writers that share one file. Each calls fdatasync itself, and the kernel
+/// groups the calls.
 pub(crate) fn appends(dir: &Path, writers: usize, duration: Duration) -> anyhow::Result<f64> {
     let file = appended(dir, "appended")?;
     race(writers, duration, |_| {
@@ -53,7 +55,7 @@ pub(crate) fn appends(dir: &Path, writers: usize, duration: Duration) -> anyhow:
     })
 }
 
-/// Runs `writers` threads that commit repeatedly, and returns commits per second.
+/// Calls `commit` in a loop from `writers` threads for `duration`, and returns the calls per second.
 pub(crate) fn race(
     writers: usize,
     duration: Duration,

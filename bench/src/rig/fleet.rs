@@ -1,4 +1,4 @@
-//! A hub in its own process, and edges around it.
+//! Starts and controls the hubs and edges of a benchmark, as child processes or in this process.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,10 +16,10 @@ use tokio::time::timeout;
 use super::ask::{ANY, edge_options};
 use super::operator::Operator;
 
-/// Longest wait for an answer.
+/// Timeout for a child process to reply or exit, and for edges to sync.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A child process with its pipes.
+/// A child process that takes lines on standard input and replies with JSON lines.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
@@ -28,13 +28,13 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts this program in another role. The child writes its errors to the standard error of this process.
+    /// Starts this program in a child role. The child inherits standard error.
     pub(crate) fn start(arguments: &[&str], dir: &Path) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         Self::of(command.arg("child").args(arguments).arg(dir))
     }
 
-    /// Starts any program that answers lines with JSON.
+    /// Starts any program that replies to input lines with JSON lines.
     pub(crate) fn of(command: &mut Command) -> anyhow::Result<Self> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("starting a child process")?;
@@ -49,11 +49,11 @@ impl Process {
         Ok(self.stdin.flush().await?)
     }
 
-    /// Returns the child's next answer.
+    /// Reads the child's next JSON reply.
     pub(crate) async fn reply(&mut self) -> anyhow::Result<Value> {
         let line =
             timeout(PATIENCE, self.replies.next_line()).await.context("a child that does not answer")??;
-        Ok(serde_json::from_str(&line.context("a child ended before it answered")?)?)
+        Ok(serde_json::from_str(&line.context("the child process exited before it replied")?)?)
     }
 
     /// Returns the process id.
@@ -61,7 +61,7 @@ impl Process {
         self.child.id().context("the child has ended")
     }
 
-    /// Closes the child's standard input, and waits until it ends.
+    /// Closes the child's standard input and waits for it to exit.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         drop(self.stdin);
         let status = timeout(PATIENCE, self.child.wait()).await.context("a child that does not end")??;
@@ -70,7 +70,7 @@ impl Process {
     }
 }
 
-/// A daemon of the binary that users run.
+/// A hub or edge running as a child process of the real `driftless` binary. Dropping it sends SIGKILL.
 #[derive(Debug)]
 pub(crate) struct Program {
     child: Child,
@@ -89,7 +89,7 @@ impl Program {
         let mut command = Command::new(program);
         command.arg(role).arg("--data-dir").arg(dir).arg("--exit-with-stdin");
         command.args(["--api", &ANY.to_string(), "--listen", &listen.to_string()]).env("RUST_LOG", "warn");
-        // A measurement must not depend on how full the disk is.
+        // Disable the free-space reserve, so that results do not depend on how full the disk is.
         command.env("DRIFTLESS_CONTENT_KEEP_FREE", "0%");
         command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("starting driftless")?;
@@ -118,7 +118,7 @@ impl Program {
         self.child.id().context("the daemon has ended")
     }
 
-    /// Closes the daemon's standard input, and waits until it ends.
+    /// Closes the daemon's standard input and waits for it to exit.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         drop(self.stdin);
         let status = timeout(PATIENCE, self.child.wait()).await.context("a daemon that does not end")??;
@@ -127,7 +127,7 @@ impl Program {
     }
 }
 
-/// A hub that runs as the binary, with its operator. Dropping it sends SIGKILL.
+/// A hub running as the real binary, with an admin client. Dropping it sends SIGKILL.
 pub(crate) struct HubProgram {
     pub(crate) program: Program,
     pub(crate) operator: Operator,
@@ -135,7 +135,7 @@ pub(crate) struct HubProgram {
 }
 
 impl HubProgram {
-    /// Starts a new hub in its own folder of `dir`. Without a token it creates a fleet.
+    /// Starts a new hub in `dir/name`. It joins a fleet with the token `join`, or creates one if there is none.
     pub(crate) async fn start(
         program: &Path,
         dir: &Path,
@@ -152,7 +152,7 @@ impl HubProgram {
     }
 }
 
-/// Waits until the hub with this data directory reports a number of peers in sync.
+/// Waits until the hub in `hub_dir` reports at least `peers` peers in sync.
 pub(crate) async fn wait_in_sync(program: &Path, hub_dir: &Path, peers: usize) -> anyhow::Result<()> {
     let in_sync = async {
         loop {
@@ -171,7 +171,7 @@ pub(crate) async fn wait_in_sync(program: &Path, hub_dir: &Path, peers: usize) -
     timeout(PATIENCE, in_sync).await.context("edges that do not get in sync")?
 }
 
-/// A hub in its own process.
+/// A hub in a child process of this program, controlled by JSON commands that bypass the HTTP API.
 #[derive(Debug)]
 pub(crate) struct Hub {
     process: Process,
@@ -179,7 +179,7 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
-    /// Starts a hub in `dir`, which creates a new fleet.
+    /// Starts a hub in `dir` on a free port. In an empty directory it creates a new fleet.
     pub(crate) async fn start(dir: &Path) -> anyhow::Result<Self> {
         Self::start_at(dir, ANY).await
     }
@@ -202,13 +202,13 @@ impl Hub {
         self.process.pid()
     }
 
-    /// Returns a token for a new edge.
+    /// Returns a join token for an edge of `site`.
     pub(crate) async fn token(&mut self, site: &str) -> anyhow::Result<String> {
         let minted = self.order(json!({"do": "token", "site": site})).await?;
         Ok(minted["token"].as_str().context("a token")?.to_owned())
     }
 
-    /// Returns a token for a number of edges of new sites.
+    /// Returns a join token that `uses` edges of new sites can use.
     pub(crate) async fn token_for_many(&mut self, uses: usize) -> anyhow::Result<String> {
         let minted = self.order(json!({"do": "tokens", "uses": uses})).await?;
         Ok(minted["token"].as_str().context("a token")?.to_owned())
@@ -220,7 +220,7 @@ impl Hub {
         made["events"].as_u64().context("a number of events")
     }
 
-    /// Creates documents of several kinds that every site requests, and returns a summary.
+    /// Creates documents of several kinds that every site replicates, and returns their event counts and size.
     pub(crate) async fn fill(&mut self, documents: usize) -> anyhow::Result<Value> {
         self.order(json!({"do": "fill", "documents": documents})).await
     }
@@ -230,8 +230,8 @@ impl Hub {
         self.order(json!({"do": "change", "profile": profile, "value": value})).await.map(drop)
     }
 
-    /// Changes fields of profiles in turn. It returns the total number of profile events, and the seconds until the
-    /// last change was durable.
+    /// Makes `changes` changes to profiles, round-robin, from concurrent writers. Returns the total number of profile
+    /// events, and the seconds until the last change was durable.
     pub(crate) async fn burst(
         &mut self,
         changes: u64,
@@ -243,12 +243,12 @@ impl Hub {
         Ok((done["events"].as_u64().context("events")?, done["seconds"].as_f64().context("seconds")?))
     }
 
-    /// Returns the number of profile events that the hub holds.
+    /// Returns the number of profile events that the hub stores.
     pub(crate) async fn events(&mut self) -> anyhow::Result<u64> {
         self.order(json!({"do": "events"})).await?["events"].as_u64().context("a number of events")
     }
 
-    /// Waits until this number of peers hold everything in their interest.
+    /// Waits until at least `peers` peers have no replication lag.
     pub(crate) async fn wait_synced(&mut self, peers: u64) -> anyhow::Result<()> {
         let synced = async {
             while self.order(json!({"do": "synced"})).await?["peers"].as_u64() < Some(peers) {
@@ -259,7 +259,7 @@ impl Hub {
         timeout(PATIENCE, synced).await.context("edges that do not get in sync")?
     }
 
-    /// Sends SIGKILL to the hub, and waits for its end.
+    /// Sends SIGKILL to the hub and waits for it to exit.
     pub(crate) async fn kill(mut self) -> anyhow::Result<()> {
         Ok(self.process.child.kill().await?)
     }
@@ -280,7 +280,7 @@ pub(crate) fn site(number: usize) -> String {
     format!("store-{number:04}")
 }
 
-/// Starts an edge in this process that joins with a token.
+/// Starts an in-process edge for site `number`, enrolled with a token from `hub`.
 pub(crate) async fn join_edge(
     hub: &mut Hub,
     number: usize,
@@ -291,7 +291,7 @@ pub(crate) async fn join_edge(
     Ok(start_edge(edge_options(&dir.join(site(number)), Some(token), hubs)).await?)
 }
 
-/// Waits until an edge holds this number of profile events.
+/// Waits until an edge stores at least `events` profile events.
 pub(crate) async fn wait_events(edge: &Daemon, events: u64) -> anyhow::Result<()> {
     let mut positions = edge.runtime().positions();
     let arrived = async {

@@ -1,4 +1,4 @@
-//! Requests of an operator to a hub's API.
+//! An administrator's client for a node's HTTP API.
 
 use std::path::Path;
 
@@ -7,21 +7,21 @@ use driftless::cli::client::{Ask, Client};
 use driftless::identity::{ADMIN_KUBECONFIG, read_kubeconfig};
 use serde_json::{Value, json};
 
-/// Path of the resources in the namespace of all measurements.
+/// API path prefix of the `default` namespace, which all measurements use.
 pub(crate) const RESOURCES: &str = "/apis/driftless.dev/v1/namespaces/default";
 
-/// A client with all rights. Paths are relative to [`RESOURCES`].
+/// An API client with admin rights. Resource paths are relative to [`RESOURCES`].
 pub(crate) struct Operator {
     pub(crate) client: Client,
 }
 
 impl Operator {
-    /// Makes a client of the hub with this data directory.
+    /// Creates a client from the admin kubeconfig in a node's data directory.
     pub(crate) fn at(hub_dir: &Path) -> anyhow::Result<Self> {
         Ok(Self { client: Client::new(&read_kubeconfig(&hub_dir.join(ADMIN_KUBECONFIG), None)?)? })
     }
 
-    /// Returns a join token.
+    /// Creates a token as described by `request`, and returns it.
     pub(crate) async fn token(&self, request: Value) -> anyhow::Result<String> {
         let minted = self.client.json(Ask::send("POST".parse()?, "/v1/tokens", &request)).await?;
         Ok(minted["token"].as_str().context("a token")?.to_owned())
@@ -36,13 +36,13 @@ impl Operator {
     }
 
     pub(crate) async fn post(&self, plural: &str, resource: Value) -> anyhow::Result<Value> {
-        // Most profiles of a workload select no site, and `json` would print a warning for each.
+        // Avoid `json`, which would print a warning for each of the many workload profiles that select no site.
         let created =
             self.client.text(Ask::send("POST".parse()?, &format!("{RESOURCES}/{plural}"), &resource)).await?;
         Ok(serde_json::from_str(&created)?)
     }
 
-    /// Sends a merge patch, and receives the answer without parsing it.
+    /// Sends a merge patch, and reads the response without parsing it.
     pub(crate) async fn patch(&self, path: &str, patch: &Value) -> anyhow::Result<()> {
         let path = format!("{RESOURCES}/{path}");
         let ask = Ask::send_as("PATCH".parse()?, &path, "application/merge-patch+json", patch);

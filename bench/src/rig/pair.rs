@@ -1,5 +1,5 @@
-//! Two replicas with the engines of real nodes, without a network. The module carries their frames, and counts bytes,
-//! turns and CPU time.
+//! Two replicas with the sync engines of real nodes, connected without a network. Passes frames between them, and
+//! counts bytes, message flights and CPU time.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +14,20 @@ use driftless_sync::proto::{
 
 use super::process::thread_cpu_seconds;
 
-/// The key numbers of the two sides.
+/// Indices of the two sides' test keys.
 pub(crate) const KEYS: [u16; 2] = [1, 2];
 const HUBS: [(&str, u16); 2] = [("hub-1", KEYS[0]), ("hub-2", KEYS[1])];
 pub(crate) const NAMESPACE: &str = "default";
 pub(crate) const SITE: &str = "store-0001";
 const SESSION: SessionId = SessionId(1);
-/// A limit above the turns of any exchange that ends.
+/// Upper bound on message flights, to catch an exchange that does not terminate.
 const TURNS_MAX: u32 = 100_000;
-/// The virtual time while either side has frames to send.
+/// Virtual time at which all frames are exchanged.
 const NOW_MS: u64 = 1;
-/// A later time, at which the engines have sent all delayed data.
+/// A later virtual time, by which the engines have sent everything that they delay.
 const LATER_MS: u64 = NOW_MS + 1_000;
 
-/// The role of the second side, which dials. The first side is a hub.
+/// Role of the second side of a pair, which dials. The first side is always a hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Other {
     /// An edge of one site.
@@ -36,36 +36,37 @@ pub(crate) enum Other {
     Hub,
 }
 
-/// Two replicas, and the role of the second one.
+/// Two in-memory replicas to sync: a hub, and an edge or another hub.
 pub(crate) struct Pair {
     pub(crate) replicas: [Replica<MemoryStore>; 2],
     other: Other,
 }
 
-/// The frames that one side sent in an exchange, and their cost.
+/// Traffic sent and CPU time used by one side of a sync exchange.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Said {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
-    /// Bytes in frames of events.
+    /// Bytes in frames that carry events.
     pub(crate) event_bytes: u64,
-    /// CPU time of this side in seconds, without taking events.
+    /// CPU seconds of this side, excluding the merging of received events.
     pub(crate) cpu: f64,
-    /// Turns of either side before this one first sent events.
+    /// Number of flights, by either side, before this side first sent events.
     pub(crate) turns_before_events: Option<u32>,
 }
 
-/// A completed exchange.
+/// Statistics of one completed sync exchange between a pair of replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Exchange {
-    /// The results by side.
+    /// Statistics of the first and the second side.
     pub(crate) said: [Said; 2],
-    /// Turns in which a side sent frames.
+    /// Total number of one-way message flights.
     pub(crate) turns: u32,
 }
 
 impl Exchange {
-    /// Returns the turns until both sides that have events send them. Without events, it returns all turns.
+    /// Returns the number of flights before every side that has events starts sending them, or all flights if no events
+    /// were sent.
     pub(crate) fn turns_before_events(&self) -> u32 {
         let before = self.said.iter().filter_map(|said| said.turns_before_events).max();
         before.unwrap_or(self.turns)
@@ -73,7 +74,7 @@ impl Exchange {
 }
 
 impl Pair {
-    /// Makes a hub and the other side. Both are enrolled, and have no events of their own.
+    /// Creates a hub and a second side, both enrolled and with no events of their own.
     pub(crate) fn enrolled(other: Other) -> Self {
         let enrolled = match other {
             Other::Edge => testing::enrolled(&HUBS[..1], &[(NAMESPACE, SITE, KEYS[1])]),
@@ -82,7 +83,7 @@ impl Pair {
         Self::holding(&enrolled, other)
     }
 
-    /// Makes two hubs without events of their own, and a number of other hubs that may also write.
+    /// Creates two hubs with no events of their own, and `others` further enrolled hubs to write with.
     pub(crate) fn with_writers(others: u16) -> (Self, Vec<Replica<MemoryStore>>) {
         let keys = KEYS[1] + 1..=KEYS[1] + others;
         let names: Vec<String> = keys.clone().map(|key| format!("hub-{key}")).collect();
@@ -92,7 +93,7 @@ impl Pair {
         (Self::holding(&enrolled, Other::Hub), writers)
     }
 
-    /// Makes two hubs of a fleet with a number of sites. Each site is a scope.
+    /// Creates two hubs of a fleet with `sites` sites, each of which is a scope.
     pub(crate) fn hubs_of(sites: usize) -> Self {
         let names: Vec<String> = (0..sites).map(crate::rig::fleet::site).collect();
         let members: Vec<_> =
@@ -104,14 +105,14 @@ impl Pair {
         Self { replicas: KEYS.map(|key| opened(enrolled, key)), other }
     }
 
-    /// Copies all events of each side to the other, without an exchange.
+    /// Copies all events between the two sides directly, bypassing the sync protocol.
     pub(crate) fn carry(&mut self) {
         let [first, second] = &mut self.replicas;
         testing::carry(first, second);
         testing::carry(second, first);
     }
 
-    /// Connects the two sides, and carries frames until neither has more to send.
+    /// Connects the two sides, and passes frames until both are in sync and have nothing more to send.
     pub(crate) fn exchange(&mut self) -> anyhow::Result<Exchange> {
         let kinds = [PeerKind::Hub { name: "hub-1".to_owned(), region: "eu".to_owned() }, self.other.kind()];
         let interests = [Interest::All, self.other.interest()];
@@ -139,13 +140,13 @@ impl Pair {
                 if engines.iter().all(in_sync) {
                     break;
                 }
-                // Hubs delay some data for each other. This later tick makes them send it.
+                // Hubs delay some data for each other. A later tick makes them send it.
                 for side in [0, 1] {
                     engines[side].handle(LATER_MS, Input::Tick, &mut self.replicas[side], &mut outs[side])?;
                 }
-                ensure!(outs.iter().any(|out| !out.is_empty()), "both know that they are in sync");
+                ensure!(outs.iter().any(|out| !out.is_empty()), "the engines are not in sync but have nothing to send");
             }
-            ensure!(turns < TURNS_MAX, "the two come to rest");
+            ensure!(turns < TURNS_MAX, "the exchange did not terminate");
             let sent = std::mem::take(&mut outs[side]);
             if !sent.is_empty() {
                 let other = 1 - side;
@@ -164,7 +165,7 @@ impl Pair {
         let [first, second] = &self.replicas;
         let shared = first.scopes().filter(|scope| interests[1].contains(scope));
         for scope in shared {
-            ensure!(first.vector(scope) == second.vector(scope), "{scope} is the same on both sides");
+            ensure!(first.vector(scope) == second.vector(scope), "{scope} differs between the two sides");
         }
         Ok(exchange)
     }
@@ -176,7 +177,7 @@ fn opened(enrolled: &Replica<MemoryStore>, key: u16) -> Replica<MemoryStore> {
     replica
 }
 
-/// The side that receives frames.
+/// The engine, replica and output queue of the side that receives a flight of frames.
 struct Carrying<'a> {
     engine: &'a mut Engine,
     replica: &'a mut Replica<MemoryStore>,

@@ -1,4 +1,4 @@
-//! Response times of the hub's API, at a steady rate of requests.
+//! Measures the latency of a hub's API under an open-loop, constant request rate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,26 +13,27 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::report::samples::Samples;
 use crate::rig::operator::Operator;
 
-/// Pause between two requests.
+/// Default interval between requests.
 const EVERY: Duration = Duration::from_millis(10);
-/// Most requests under way, a fraction of the hub's limit. Further requests wait, and their waiting time counts.
+/// Maximum number of requests in flight, well below the hub's limit. Further requests queue, and their queueing time is
+/// measured.
 const UNDER_WAY_MAX: usize = 64;
-/// The requested resource: one profile of about 1 KB.
+/// Default resource to request: one profile of about 1 KB.
 const PATH: &str = "/apis/driftless.dev/v1/namespaces/default/profiles/profile-0";
 
-/// A task that reads resources until it is stopped.
+/// A background task that sends GET requests at a constant rate and records their latency, until stopped.
 pub(crate) struct Prober {
     stop: oneshot::Sender<()>,
     answers: JoinHandle<anyhow::Result<Samples>>,
 }
 
 impl Prober {
-    /// Starts to read one profile at the hub with this data directory.
+    /// Starts probing one profile at the hub in `hub_dir`.
     pub(crate) async fn start(hub_dir: &Path) -> anyhow::Result<Self> {
         Self::of(hub_dir, vec![PATH.to_owned()], EVERY).await
     }
 
-    /// Starts to read these paths in turn.
+    /// Starts probing `paths` round-robin, with one request per interval `every`.
     pub(crate) async fn of(hub_dir: &Path, paths: Vec<String>, every: Duration) -> anyhow::Result<Self> {
         let client = Arc::new(Operator::at(hub_dir)?.client);
         // The first request opens the connection, and is not measured.
@@ -41,8 +42,8 @@ impl Prober {
         Ok(Self { stop, answers: tokio::spawn(ask(client, paths, every, stopped)) })
     }
 
-    /// Stops the task, and returns the milliseconds from each request's due time to its answer. The time includes
-    /// waits for other requests and for this machine.
+    /// Stops the task, and returns each request's latency in milliseconds. It is measured from the scheduled send time,
+    /// so it includes queueing and avoids coordinated omission.
     pub(crate) async fn stop(self) -> anyhow::Result<Samples> {
         let _ = self.stop.send(());
         self.answers.await?
@@ -79,7 +80,7 @@ async fn ask(
     while let Some(answer) = requests.join_next().await {
         answers.push(answer);
     }
-    ensure!(!answers.is_empty(), "requests were due");
+    ensure!(!answers.is_empty(), "no requests were sent");
     let milliseconds = answers.into_iter().map(|answer| {
         let (answer, at, due) = answer?;
         answer.context("the hub's API answers throughout")?;

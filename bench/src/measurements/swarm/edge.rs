@@ -1,8 +1,9 @@
-//! Edges in this process. They have real keys, certificates, QUIC endpoints and engines, and a replica in memory.
+//! Lightweight in-process edges for scale tests, with real keys, certificates, QUIC endpoints and engines, and an
+//! in-memory replica.
 //!
-//! These edges lack the API, the applier, the thread and the disk of `driftless edge`. With those, a thousand edges
-//! would measure the machine's disk and scheduler instead of the hub. Each edge has its own UDP socket, so the hub
-//! sees a thousand peers. Each joins the fleet with a token.
+//! They lack the API, applier, writer thread and disk of `driftless edge`; with those, a thousand edges would measure
+//! the machine's disk and scheduler instead of the hub. Each edge enrols with a token and has its own UDP socket, so
+//! the hub sees a thousand distinct peers.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -33,15 +34,15 @@ use tokio::time::{sleep, timeout};
 use super::arrivals::Arrivals;
 use crate::rig::fleet::site;
 
-/// Longest time for a handshake.
+/// Timeout for a QUIC handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// First and longest pause between two attempts to connect, as at a real node.
+/// Initial reconnect back-off, which doubles up to `BACKOFF_MAX` as in a real node.
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(20);
-/// Attempts after which an edge gives up.
+/// Maximum number of connection attempts before an edge gives up.
 const ATTEMPTS_MAX: u32 = 12;
 
-/// The identity and the endpoint of an edge.
+/// An enrolled edge's identity and QUIC endpoint, without a replica.
 #[derive(Clone)]
 pub(super) struct Member {
     identity: Arc<NodeIdentity>,
@@ -49,27 +50,27 @@ pub(super) struct Member {
     config: quinn::ClientConfig,
 }
 
-/// An edge with its replica.
+/// A lightweight edge: its endpoint, sync engine and in-memory replica.
 pub(super) struct Edge {
     pub(super) member: Member,
     node: Node,
-    /// The last target that the edge reported.
+    /// The last target at which this edge recorded its arrival.
     noted: u64,
 }
 
-/// The speed at which an edge takes deliveries.
+/// How quickly an edge consumes incoming frames, to simulate slow and stuck peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Manner {
-    /// The edge takes every delivery at once.
+    /// Processes every delivery immediately.
     Prompt,
-    /// The edge takes one delivery in this time.
+    /// Sleeps this long after each delivery.
     Slow(Duration),
-    /// The edge takes the greeting, and then nothing more.
+    /// Stops reading as soon as it is in sync.
     Stuck,
 }
 
 impl Member {
-    /// Joins the hub's fleet. `dir` keeps the keys and certificates.
+    /// Enrols in the hub's fleet with a join token, storing keys and certificates under `dir`.
     pub(super) async fn join(
         number: usize,
         token: &str,
@@ -99,13 +100,13 @@ impl Member {
             let pause = (PAUSE * (1 << attempt.min(7))).min(PAUSE_MAX);
             sleep(pause.mul_f64(0.5 + random.below(500) as f64 / 1e3)).await;
         }
-        anyhow::bail!("{} was never let in: {last:?}", self.identity.display_name())
+        anyhow::bail!("{} could not connect: {last:?}", self.identity.display_name())
     }
 
     /// Returns the engine's configuration: the edge's identity, and the scopes that `driftless edge` requests.
     fn engine(&self) -> anyhow::Result<EngineConfig> {
         let Role::Edge { namespace, site, node, .. } = self.identity.role.clone() else {
-            anyhow::bail!("an edge's identity is an edge's")
+            anyhow::bail!("expected the identity of an edge")
         };
         let scopes =
             BTreeSet::from([Scope::fleet(), Scope::profiles(&namespace), Scope::site(&namespace, &site)]);
@@ -117,22 +118,22 @@ impl Member {
         Ok(EngineConfig::new(local, Interest::Scopes(scopes)))
     }
 
-    /// Returns the identity of the connected hub.
+    /// Returns the connected hub's identity, from its TLS certificates.
     fn hub(&self, connection: &quinn::Connection) -> anyhow::Result<PeerInfo> {
         let chain = connection.peer_identity().context("a hub presents certificates")?;
         let chain = chain.downcast::<Vec<rustls::pki_types::CertificateDer<'static>>>();
         let chain = chain.map_err(|_| anyhow::anyhow!("certificates of rustls"))?;
         let peer = PeerIdentity::from_connection_certs(&self.identity.fleet, &chain)?;
-        let Principal::Hub { name } = peer.principal else { anyhow::bail!("a hub was dialled") };
+        let Principal::Hub { name } = peer.principal else { anyhow::bail!("the dialled peer is not a hub") };
         Ok(PeerInfo { key: peer.key, kind: PeerKind::Hub { name, region: String::new() }, dialled: true })
     }
 }
 
 impl Edge {
-    /// Makes an edge without data.
+    /// Creates an edge with an empty replica.
     pub(super) fn new(member: Member) -> anyhow::Result<Self> {
         let identity = &member.identity;
-        // The edge writes nothing, so any boot works.
+        // The edge never writes, so any writer epoch will do.
         let boot = Boot::default();
         let key = identity.key.signing_key().clone();
         let config = Config { fleet: identity.fleet, key, boot };
@@ -141,13 +142,13 @@ impl Edge {
         Ok(Self { member, node, noted: 0 })
     }
 
-    /// Lets the edge take the word of others for signatures.
+    /// Shares a cache of verified signatures with other edges, so that each signature is verified only once.
     pub(super) fn share_checked(&mut self, checked: CheckedSignatures) {
         self.node.replica.share_checked(checked);
     }
 
-    /// Runs a session with the hub until the connection ends. It reports the first time that the edge is in sync, and
-    /// each reached target.
+    /// Runs a sync session with the hub until the connection ends. Records in `arrivals` when the edge is first in
+    /// sync, and when it reaches each target.
     pub(super) async fn session(
         &mut self,
         connection: &quinn::Connection,
@@ -189,7 +190,7 @@ impl Edge {
     }
 }
 
-/// Returns an address on loopback for an edge. A hub limits the handshakes of one address.
+/// Returns a distinct loopback address for each edge, because a hub limits handshakes per source address.
 fn own_address(number: usize) -> anyhow::Result<Ipv4Addr> {
     Ok(Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + u32::try_from(number)?))
 }
@@ -199,7 +200,7 @@ fn is_in_sync(node: &Node) -> bool {
     node.engine.peers().iter().any(|peer| peer.state == PeerState::InSync)
 }
 
-/// Returns the number of profile events that an edge holds.
+/// Returns the number of profile events that the edge stores.
 fn held(node: &Node) -> u64 {
     node.replica.vector(&Scope::profiles("default")).events()
 }

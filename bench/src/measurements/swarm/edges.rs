@@ -1,4 +1,4 @@
-//! All edges of the swarm, which connect and disconnect together.
+//! The edges of a scale test, which connect and disconnect together.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,7 @@ use super::milliseconds;
 use crate::report::samples::Samples;
 use crate::rig::fleet::Hub;
 
-/// Connected and disconnected edges.
+/// All edges of a scale test, connected or not.
 pub(super) struct Edges {
     /// The disconnected edges.
     away: Vec<Edge>,
@@ -23,16 +23,16 @@ pub(super) struct Edges {
     arrivals: Arc<Arrivals>,
 }
 
-/// The connections of all edges.
+/// Connection state shared by the tasks of all edges.
 #[derive(Debug, Default)]
 struct Links(Mutex<Open>);
 
 #[derive(Debug, Default)]
 struct Open {
     connections: Vec<quinn::Connection>,
-    /// Connections that ended before their edge left.
+    /// Number of connections that ended unexpectedly.
     lost: u64,
-    /// Whether the edges are leaving, and must not reconnect.
+    /// Whether the edges are disconnecting on purpose and must not reconnect.
     leaving: bool,
 }
 
@@ -42,30 +42,30 @@ impl Links {
     }
 }
 
-/// The times of a connection round.
+/// Timings of one round in which all edges connect and sync.
 pub(super) struct Came {
     /// Seconds from the first dial until the last edge was in sync.
     pub(super) last: f64,
     /// Milliseconds from dialling to in sync, for each edge.
     pub(super) each: Samples,
-    /// Connections that the hub or a timer ended before all edges were in sync. Their edges reconnected.
+    /// Number of connections that the hub or a timeout closed before all edges were in sync. Those edges reconnected.
     pub(super) lost: u64,
 }
 
 impl Edges {
-    /// Makes disconnected edges without data.
+    /// Creates disconnected edges with empty replicas.
     pub(super) fn new(members: Vec<Member>) -> anyhow::Result<Self> {
         let away = members.into_iter().map(Edge::new).collect::<anyhow::Result<_>>()?;
         Ok(Self { away, sessions: JoinSet::new(), links: Arc::default(), arrivals: Arc::default() })
     }
 
-    /// Removes a number of disconnected edges and returns them.
+    /// Removes and returns `edges` of the disconnected edges.
     pub(super) fn part(&mut self, edges: usize) -> Vec<Edge> {
         self.away.split_off(self.away.len() - edges)
     }
 
-    /// Connects all edges at times spread over `ramp`, and waits until all are in sync. No client may write to the
-    /// hub meanwhile.
+    /// Connects all edges at random times within `ramp`, and waits until all are in sync. The hub must not be written
+    /// to meanwhile.
     pub(super) async fn come(&mut self, hub: &mut Hub, ramp: Duration) -> anyhow::Result<Came> {
         self.arrivals.start_over(hub.events().await?);
         let hub = hub.quic();
@@ -91,27 +91,28 @@ impl Edges {
         })
     }
 
-    /// Lets the disconnected edges take each other's word for signatures.
+    /// Gives all disconnected edges one shared cache of verified signatures.
     pub(super) fn share_checked(&mut self, checked: &CheckedSignatures) {
         self.away.iter_mut().for_each(|edge| edge.share_checked(checked.clone()));
     }
 
-    /// Expects every edge to lose its connection, and to come back to a hub with this number of events.
+    /// Starts a new round, in which every edge is expected to lose its connection and resync with a hub that has
+    /// `events` events.
     pub(super) fn expect_again(&self, events: u64) {
         self.arrivals.start_over(events);
     }
 
-    /// Waits until all edges are in sync. Returns the times at which each dialled, and was in sync.
+    /// Waits until all edges are in sync, and returns when each dialled and when it was in sync.
     pub(super) async fn all_in_sync(&self) -> anyhow::Result<Vec<(Instant, Instant)>> {
         self.arrivals.all_synced(self.sessions.len()).await
     }
 
-    /// Returns the number of connections that ended before their edge left.
+    /// Returns the number of connections that ended unexpectedly.
     pub(super) fn lost(&self) -> u64 {
         self.links.open().lost
     }
 
-    /// Closes every connection.
+    /// Closes every connection and waits for the sessions to end.
     pub(super) async fn leave(&mut self) -> anyhow::Result<()> {
         let connections = {
             let mut open = self.links.open();
@@ -126,18 +127,18 @@ impl Edges {
         Ok(())
     }
 
-    /// Sets the number of profile events at which edges report.
+    /// Sets the number of profile events at which edges record their arrival.
     pub(super) fn look_out_for(&self, events: u64) {
         self.arrivals.look_out_for(events);
     }
 
-    /// Waits for all connected edges, and returns the time at which each reached the target.
+    /// Waits until all connected edges have reached the target, and returns when each did.
     pub(super) async fn all_reached(&self) -> anyhow::Result<Vec<Instant>> {
         self.arrivals.all_reached(self.sessions.len()).await
     }
 }
 
-/// Connects an edge, and reconnects it after a lost connection as a node does, until all edges leave.
+/// Keeps an edge connected, reconnecting as a node does, until `disconnect_all` is called.
 async fn keep_link(
     edge: &mut Edge,
     hub: SocketAddr,
@@ -169,10 +170,10 @@ async fn keep_link(
     }
 }
 
-/// A fixed seed, so that runs repeat.
+/// Fixed seed for the connection times, so that runs are reproducible.
 const SPREAD_SEED: u64 = 0x5eed;
 
-/// The connection times of edges: independent and uniformly spread (splitmix64).
+/// SplitMix64 generator for independent, uniformly distributed connection times.
 struct Spread(u64);
 
 impl Spread {

@@ -1,4 +1,4 @@
-//! The page for operators in Chromium, at a hub with many sites.
+//! Performance of the web UI in Chromium, at a hub with many sites.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Opens the page and changes a site in each of several reconnects, while filters are asked for.
+/// In each of several reconnect storms, loads the web UI and changes a site, while an API client runs filter queries.
 async fn storms(
     section: &mut Section,
     browser: &mut Process,
@@ -93,7 +93,7 @@ async fn storms(
     Ok(())
 }
 
-/// Measures the hub with many open pages.
+/// Measures the hub's CPU, memory and request rate while many browser tabs have the web UI open.
 async fn crowd(
     section: &mut Section,
     browser: &mut Process,

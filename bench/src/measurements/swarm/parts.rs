@@ -1,5 +1,5 @@
-//! The memory that an idle connection takes at a hub, in parts: TLS alone, QUIC with TLS, and Driftless itself. A
-//! separate process measures each part.
+//! Breaks down a hub's memory per idle connection into TLS, QUIC and Driftless itself. TLS alone and QUIC with TLS are
+//! each measured in a separate process.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -21,22 +21,22 @@ use crate::rig::ask::{ANY, answer};
 use crate::rig::fleet::{Process, site};
 use crate::rig::process::resident;
 
-/// The first bytes of each side on a stream, which open it at both ends. A greeting has about as many.
+/// Bytes that each side sends to open a stream at both ends, about the size of a sync handshake.
 const GREETING: [u8; 64] = [0x5a; 64];
-/// A typical size of transport parameters.
+/// Typical size of QUIC transport parameters.
 const PARAMETERS_BYTES: usize = 64;
-/// Most messages between the sides in a handshake.
+/// Maximum number of message flights in a TLS handshake.
 const FLIGHTS_MAX: usize = 16;
 
-/// Bytes of heap and stacks for the server's side of a connection.
+/// Heap and stack bytes for the server side of one connection, by protocol layer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Parts {
     pub(super) tls: f64,
-    /// QUIC, with its TLS.
+    /// QUIC, including its TLS state.
     pub(super) quic: f64,
 }
 
-/// Measures both parts, with the identities of a stopped hub and of its edges.
+/// Measures TLS and QUIC memory per connection, using the identities of a stopped hub and its edges.
 pub(super) async fn measure(
     members: &[Member],
     hub_dir: &Path,
@@ -78,7 +78,7 @@ pub(super) async fn measure(
     Ok(Parts { tls: tls_bytes, quic: (after - before) / count })
 }
 
-/// Runs the child process that accepts connections and keeps them.
+/// Runs the child process that accepts QUIC connections and keeps them open and idle.
 pub(crate) async fn accept(dir: &Path) -> anyhow::Result<()> {
     let identity = NodeIdentity::load(dir)?;
     let config = quic::server_config(quic_server_config(&identity)?)?;
@@ -104,7 +104,8 @@ pub(crate) async fn accept(dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Runs the child process that keeps the server's side of handshakes, without a transport.
+/// Runs the child process that completes `count` TLS handshakes without a transport, and reports the memory of their
+/// server sides.
 pub(crate) fn handshakes(count: usize, dir: &Path) -> anyhow::Result<Value> {
     let load = |name: &str| -> anyhow::Result<NodeIdentity> {
         let path: PathBuf = dir.join(name);
@@ -112,7 +113,7 @@ pub(crate) fn handshakes(count: usize, dir: &Path) -> anyhow::Result<Value> {
     };
     let server = Arc::new(quic_server_config(&load("hub")?)?);
     let client = Arc::new(quic_client_config(&load("edge")?, ALPN_SYNC)?);
-    // The first handshake fills caches that all handshakes share.
+    // Exclude the first handshake, which fills shared caches.
     let mut kept = vec![handshake(&client, &server)?];
     kept.reserve(count);
     let before = resident(std::process::id())?.own;
@@ -120,11 +121,11 @@ pub(crate) fn handshakes(count: usize, dir: &Path) -> anyhow::Result<Value> {
         kept.push(handshake(&client, &server)?);
     }
     let bytes = resident(std::process::id())?.own - before;
-    ensure!(kept.len() == count + 1, "all are kept until they are counted");
+    ensure!(kept.len() == count + 1, "all connections must stay alive until their memory is measured");
     Ok(json!({"bytes": bytes}))
 }
 
-/// The parts of a handshake that a QUIC server keeps: the TLS connection and the keys for packets.
+/// State that a QUIC server retains after a handshake: the TLS connection and the packet keys.
 type Kept = (ServerConnection, Option<KeyChange>);
 
 fn handshake(client: &Arc<rustls::ClientConfig>, server: &Arc<rustls::ServerConfig>) -> anyhow::Result<Kept> {

@@ -1,4 +1,5 @@
-//! Rollouts: over whole edges in this process with hubs in their own, and over many more sites in virtual time.
+//! Rollout benchmarks: with full edges in this process and hubs in their own, and with many more simulated sites in
+//! virtual time.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -23,14 +24,14 @@ use crate::rig::fleet::{HubProgram, site};
 use crate::rig::operator::Operator;
 use crate::rig::process::cpu_seconds;
 
-/// Refuses the release `bad`, and leaves a trace of it.
+/// `--on-change` hook that fails for the release `bad`, leaving a file `tried` behind.
 const HOOK: &str =
     r#"cd "$DRIFTLESS_CONFIG_DIR"; . ./config.env; [ $CONFIG_RELEASE != bad ] || { : > tried; exit 1; }"#;
-/// Open files of one edge: sockets, store, and the pipes of its command.
+/// File descriptors per edge: sockets, store, and the hook's pipes.
 const FILES_PER_EDGE: usize = 12;
 const PATIENCE: Duration = Duration::from_secs(180);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Time in which the hubs learn which edges are connected.
+/// Time for the hubs to learn which edges are connected.
 const CALM: Duration = Duration::from_secs(4);
 
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
@@ -100,7 +101,7 @@ async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow:
     let tried =
         (0..count).filter(|number| fleet.edge_dir.join(site(*number)).join("files/tried").exists()).count();
     section.figure("a bad change, edges that tried it", tried as f64, "");
-    ensure!(tried <= count.div_ceil(10), "the bad change left the first wave");
+    ensure!(tried <= count.div_ceil(10), "the bad change spread beyond the first wave");
 
     let churn = count / 40;
     for (hub, release, what) in
@@ -138,7 +139,7 @@ async fn real(section: &mut Section, options: &Options, count: usize) -> anyhow:
 struct Fleet {
     hubs: Vec<HubProgram>,
     edges: Vec<(usize, Daemon)>,
-    /// The numbers of the edges that were stopped.
+    /// Numbers of the edges that have been stopped.
     dark: Vec<usize>,
     edge_dir: PathBuf,
     store: Option<StoreEngine>,
@@ -165,7 +166,7 @@ impl Fleet {
         &self.hubs[0].operator
     }
 
-    /// Returns the CPU time of the hubs, and that of the edges without their commands.
+    /// Returns the CPU seconds used by the hubs, and by the edges excluding their hooks.
     fn cpu_seconds(&self) -> anyhow::Result<[f64; 2]> {
         let hubs = self.hubs.iter().map(|hub| cpu_seconds(hub.program.pid()?));
         Ok([hubs.sum::<anyhow::Result<f64>>()?, cpu_seconds(std::process::id())?])
@@ -206,7 +207,7 @@ impl Fleet {
         Ok(stopping.join_all().await.into_iter().collect::<Result<(), _>>()?)
     }
 
-    /// Edits the pinned profile at a hub, and starts a rollout there. Returns the time of the edit.
+    /// Edits the pinned profile at hub `hub`, and starts a rollout coordinated by it. Returns the time of the edit.
     async fn roll_out(&self, hub: usize, release: &str) -> anyhow::Result<Instant> {
         sleep(CALM).await;
         let begun = Instant::now();
@@ -219,7 +220,7 @@ impl Fleet {
         Ok(begun)
     }
 
-    /// Waits until each running edge has this release as its active configuration.
+    /// Waits until every running edge has this release as its active configuration.
     async fn runs(&self, release: &str) -> anyhow::Result<()> {
         for (number, edge) in &self.edges {
             let mut active = Backend::active(edge.runtime()).context("an edge has a configuration")?;
@@ -233,7 +234,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until the first hub has the reports of all sites.
+    /// Waits until the first hub has a compliant status report from all `sites` sites.
     async fn counted(&self, sites: usize) -> anyhow::Result<()> {
         self.answers("/v1/status", |status| status["drift"]["Compliant"] == sites).await
     }

@@ -1,4 +1,4 @@
-//! A hub under Kubernetes clients: watchers and readers of sites, while half of the sites are connected.
+//! Load from Kubernetes clients on a hub: watches and reads of sites, while half of the sites are connected.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,16 +21,16 @@ use crate::rig::prober::Prober;
 use crate::rig::process::{cpu_seconds, resident};
 
 const WATCHERS: usize = 100;
-/// Pause between two reads.
+/// Interval between reads.
 const READ_EVERY: Duration = Duration::from_millis(5);
-/// Pause between two changes.
+/// Interval between changes.
 const CHANGE_EVERY: Duration = Duration::from_millis(250);
-/// Time in which a hub has shown every change of presence.
+/// Time for a hub to publish every change in site connectivity to its watchers.
 const CALM: Duration = Duration::from_secs(3);
-/// Time over which edges connect, for each of them.
+/// Interval between the connection attempts of consecutive edges.
 const RAMP_PER_EDGE: Duration = Duration::from_millis(6);
 
-/// Measures fleets of two sizes, or the one that `--edges` gives.
+/// Measures fleets of two sizes, or of the size given with `--edges`.
 pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     let about = format!(
         "{WATCHERS} watchers of all sites and 200 reads of single sites a second, at a hub in its own process; half of the sites are connected over QUIC"
@@ -89,7 +89,7 @@ async fn run(section: &mut Section, options: &Options, connected: usize) -> anyh
     hub.stop().await
 }
 
-/// Makes a hub with sites, of which some are connected, and a profile that selects all.
+/// Starts a hub with `sites` sites, `connected` of which have a connected edge, and a profile that selects all of them.
 pub(super) async fn fleet(
     connected: usize,
     sites: usize,
@@ -107,7 +107,7 @@ pub(super) async fn fleet(
             .post("sites", json!({"metadata": {"name": site(number), "labels": labels}, "spec": {}}))
             .await?;
     }
-    // The memory of joining is no part of the measurement.
+    // Restart the hub, so that memory used for enrolment is not measured.
     hub.stop().await?;
     let mut hub = Hub::start(hub_dir).await?;
     edges.come(&mut hub, RAMP_PER_EDGE * u32::try_from(connected)?).await?;
@@ -115,7 +115,7 @@ pub(super) async fn fleet(
     Ok((hub, edges))
 }
 
-/// Starts the watchers. Each counts its events, and ends only with an error.
+/// Starts the watchers. Each adds its events to `events`, and ends only on error.
 async fn watch(operator: &Operator, events: &Arc<AtomicU64>) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
     let list = operator.get("sites").await?;
     let version = list["metadata"]["resourceVersion"].as_str().context("the version of a list")?;

@@ -1,4 +1,4 @@
-//! The content of a release: over a thin link that fails, beside changes of policy, and to many edges at once.
+//! Transfer of a release's content: over a slow, failing link, alongside policy changes, and to many edges at once.
 
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use crate::rig::relay::{Link, Relay};
 
 const LINK: Link = Link { kbit_per_second: 2_000, latency: Duration::from_millis(20) };
 const LOSS_PER_MILLE: u64 = 50;
-/// Time for which an interruption drops all datagrams.
+/// Duration of an interruption, during which all datagrams are dropped.
 const DARK: Duration = Duration::from_secs(1);
 const PAYLOAD_RATIO_MAX: f64 = 1.05;
 const LATER_MS_MAX: f64 = 150.0;
@@ -54,7 +54,8 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Sends a release over a link that loses datagrams and sessions. With a program, the edge gets SIGKILL once.
+/// Transfers a release over a link with packet loss and interruptions. If `program` is given, the edge runs as that
+/// binary and is killed once with SIGKILL.
 async fn failing(
     section: &mut Section,
     dir: &Path,
@@ -107,7 +108,7 @@ async fn failing(
     Ok(thin.hub.stop().await?)
 }
 
-/// Times changes of policy on a link without loss, first alone and then during a transfer.
+/// Times policy changes on a lossless link, first while it is idle and then during a content transfer.
 async fn beside_policy(section: &mut Section, dir: &Path, changes: usize) -> anyhow::Result<()> {
     let thin = Thin::start(dir).await?;
     let edge = thin.join().await?;
@@ -148,7 +149,7 @@ async fn beside_policy(section: &mut Section, dir: &Path, changes: usize) -> any
     Ok(thin.hub.stop().await?)
 }
 
-/// Pushes a release to one hub, and lets the edges of another hub fetch it.
+/// Pushes a release to one hub, and has the edges of another hub fetch it.
 async fn many(
     section: &mut Section,
     program: &Path,
@@ -207,7 +208,7 @@ async fn many(
     Ok(stopping.join_all().await.into_iter().collect::<Result<(), _>>()?)
 }
 
-/// A hub in this process that its edge reaches over the thin link alone.
+/// An in-process hub that its edge can reach only through the slow link.
 struct Thin {
     hub: Daemon,
     operator: Operator,
@@ -238,7 +239,7 @@ impl Thin {
         Ok(start_edge_with(edge_options(&self.edge_dir, Some(token), vec![]), on_any_disk()).await?)
     }
 
-    /// Drops all that is under way, and ends the session at the hub.
+    /// Simulates an outage: drops all datagrams and cuts the session at the hub, then restores both.
     async fn interrupt(&self) -> anyhow::Result<()> {
         let order = async |path| {
             self.operator
@@ -260,7 +261,7 @@ impl Thin {
     }
 }
 
-/// Pushes a release of four files that do not compress.
+/// Pushes a release of four incompressible files totalling `bytes`.
 async fn push(operator: &Operator, bytes: usize) -> anyhow::Result<()> {
     let mut random = Random::new(2);
     let mut artifacts = vec![];
@@ -279,7 +280,7 @@ async fn push(operator: &Operator, bytes: usize) -> anyhow::Result<()> {
     operator.create("releases", "till.1", spec).await.map(drop)
 }
 
-/// Lets all sites run the release.
+/// Assigns the release of the app `till` to all sites.
 async fn run_till(operator: &Operator, waits_for_content: bool) -> anyhow::Result<()> {
     operator.create("apps", "till", json!({"waitForContent": waits_for_content})).await?;
     let spec =
@@ -300,13 +301,13 @@ async fn metric(node: &Operator, series: &str) -> anyhow::Result<f64> {
 async fn until(what: &str, mut is_so: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let begun = Instant::now();
     while !is_so().await? {
-        ensure!(begun.elapsed() < PATIENCE, "not so in time: {what}");
+        ensure!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
         sleep(LOOK_EVERY).await;
     }
     Ok(())
 }
 
-/// The disk of the machine that measures may be nearly full.
+/// Returns options that disable the free-space reserve, because the benchmark machine's disk may be nearly full.
 fn on_any_disk() -> Extras {
     let mut extras = Extras::default();
     extras.content.free_percent = 0;

@@ -1,4 +1,4 @@
-//! Many clients pull one image from a hub and from the reference registry, in turns.
+//! Many clients pull one image, alternately from a hub and from the reference registry (`docker-registry`).
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -28,11 +28,11 @@ const LAYERS: usize = 4;
 const MB: usize = 1_000_000;
 const MIB: f64 = (1 << 20) as f64;
 
-/// A registry that holds the image.
+/// A running registry that serves the test image, and how to reach it.
 struct Server {
     pid: u32,
     access: ClientConfig,
-    /// The path of the image's repository.
+    /// URL path of the image's repository.
     path: String,
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn measure(options: &Options) -> anyhow::Result<Section> {
     Ok(section)
 }
 
-/// Returns the time and the server's CPU time of one pull by each client, in seconds.
+/// Has every client pull the image once, concurrently. Returns the elapsed seconds and the server's CPU seconds.
 async fn round(server: &Server, clients: usize, bytes: usize) -> anyhow::Result<[f64; 2]> {
     let (cpu, begun) = (cpu_seconds(server.pid)?, Instant::now());
     let mut pulls = JoinSet::new();
@@ -107,7 +107,7 @@ async fn pull(client: Client, path: String) -> anyhow::Result<usize> {
     Ok(bytes)
 }
 
-/// Starts the reference registry with the hub's certificate, without logins and without a log of requests.
+/// Starts the reference registry with the hub's certificate, without authentication or access log.
 async fn start_reference(dir: &Path, bytes: usize) -> anyhow::Result<(Child, Server)> {
     write_image(&dir.join("registry/docker/registry/v2"), bytes)?;
     let address = TcpListener::bind(ANY)?.local_addr()?;
@@ -135,9 +135,10 @@ async fn start_reference(dir: &Path, bytes: usize) -> anyhow::Result<(Child, Ser
     Ok((child, Server { pid, access, path: "/v2/till".to_owned() }))
 }
 
-/// Writes an image that does not compress into the files of the reference registry. Its tag is its digest.
+/// Writes an incompressible image directly into the reference registry's storage, tagged with its own digest.
 ///
-/// That registry gives an OCI manifest only to clients that name its type. So the image has Docker's type.
+/// The image uses Docker's media types, because that registry serves an OCI manifest only to clients that ask for that
+/// type.
 fn write_image(root: &Path, bytes: usize) -> anyhow::Result<()> {
     let write = |path: String, bytes: &[u8]| {
         let path = root.join(path);
@@ -170,7 +171,7 @@ fn write_image(root: &Path, bytes: usize) -> anyhow::Result<()> {
     )?)
 }
 
-/// Copies the image to the hub. Its clients sign in with the token of a viewer.
+/// Mirrors the image to the hub, and returns access to it with a viewer's token.
 async fn mirror(hub: &HubProgram, program: &Path, dir: &Path, reference: &Server) -> anyhow::Result<Server> {
     let address = reference.access.server.trim_start_matches("https://");
     let mut command = Command::new(program);

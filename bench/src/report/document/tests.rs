@@ -5,7 +5,7 @@ use crate::report::environment::Environment;
 use crate::report::plot::{Bars, Content, Plot, Scale};
 use crate::report::{Section, Table};
 
-/// Writes a result as a measurement does.
+/// Writes a sample result file, as a measurement would.
 fn measured(dir: &Path, name: &'static str) {
     let mut section = Section::new(name, "one of 10 edges");
     section.figure("update alone", 461.0, "B");

@@ -1,11 +1,11 @@
-//! Axes: positions of values, and ticks.
+//! Plot axes: mapping values to positions, and choosing ticks.
 
-/// The spacing of an axis.
+/// Whether an axis is linear or logarithmic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scale {
-    /// Equal differences have equal distances. The axis always includes zero.
+    /// Linear scale. The axis always includes zero.
     Linear,
-    /// Equal ratios have equal distances. Every value must be above zero.
+    /// Logarithmic scale. Every value must be positive.
     Log,
 }
 
@@ -78,7 +78,7 @@ fn round_step(step: f64) -> f64 {
     rounded.unwrap_or(10.0 * power)
 }
 
-/// Formats a number in a short form: 0.05, 12, 3.5k, 20M.
+/// Formats a number compactly for a label: 0.05, 12, 3.5k, 20M.
 pub(super) fn shown(value: f64) -> String {
     let (divided, suffix) = match value.abs() {
         size if size >= 1e9 => (value / 1e9, "G"),
@@ -86,7 +86,7 @@ pub(super) fn shown(value: f64) -> String {
         size if size >= 1e3 => (value / 1e3, "k"),
         _ => (value, ""),
     };
-    // The text has three significant digits, and no trailing zeros.
+    // Three significant digits, without trailing zeros.
     let digits = match divided.abs() {
         size if size >= 100.0 || size == 0.0 => 0,
         size if size >= 10.0 => 1,

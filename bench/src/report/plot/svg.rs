@@ -1,4 +1,4 @@
-//! Shapes and text of a plot.
+//! Draws the SVG elements of a plot.
 
 use std::fmt::Write as _;
 
@@ -14,9 +14,9 @@ const BOTTOM: f64 = 64.0;
 /// Distance between a marker and its text.
 const GAP: f64 = 8.0;
 const LINE_HEIGHT: f64 = 22.0;
-/// Most characters in a line of the legend.
+/// Maximum number of characters per legend line.
 const LEGEND_CHARS: usize = 26;
-/// Colours that most people can tell apart (Okabe and Ito, 2008).
+/// Colour-blind-safe palette (Okabe and Ito, 2008).
 const COLOURS: [&str; 7] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00", "#555555"];
 
 /// An SVG document under construction. Positions are between 0 and 1, from the lower left corner of the plotted area.
@@ -171,7 +171,7 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// Breaks a name at spaces into lines that fit the legend.
+/// Wraps a series name at spaces into lines that fit the legend.
 fn wrapped(name: &str) -> Vec<String> {
     let mut lines: Vec<String> = vec![];
     for word in name.split(' ') {
