@@ -1,17 +1,17 @@
-//! The storage boundary: ordered keys, atomic batches, and an explicit durable flush.
+//! The storage abstraction: an ordered key-value store with atomic batches and an explicit durable flush (fsync).
 //!
-//! A replica reaches its disk only through [`Store`]. These adapters exist:
+//! A replica reaches its disk only through [`Store`]. The implementations are:
 //!
-//! - [`DiskStore`] keeps records in files.
-//! - [`MemoryStore`] keeps records in memory, for tests and simulation.
-//! - [`RecordingStore`] wraps either of them. It records every call and fails where a test tells it to.
-//! - [`FaultyStore`] fails as real disks do.
-//! - [`OverlayStore`] keeps changes in memory and leaves the store below untouched.
+//! - [`DiskStore`] stores records in files.
+//! - [`MemoryStore`] stores records in memory, for tests and simulation.
+//! - [`RecordingStore`] wraps another store, records every call and injects scripted failures.
+//! - [`FaultyStore`] injects the random failures of real disks.
+//! - [`OverlayStore`] buffers changes in memory and leaves the underlying store untouched.
 //!
-//! [`conformance`] holds the properties that every adapter must pass.
+//! [`conformance`] is the test suite that every implementation must pass.
 //!
-//! A store has one owner and no threads of its own. The owner applies one batch, flushes once, and then
-//! acknowledges. A store knows nothing about events, documents or peers.
+//! A store is used by a single writer thread, which applies a batch, flushes once, and then acknowledges. A store knows
+//! nothing about events, documents or peers.
 
 pub mod conformance;
 mod disk;
@@ -36,35 +36,33 @@ pub use memory::{MemoryReads, MemoryStore};
 pub use overlay::OverlayStore;
 pub use recording::{Faults, Operation, OperationLog, RecordingStore};
 
-/// Longest key, in bytes.
+/// Maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// Largest value, in bytes (8 MiB).
+/// Maximum size of a value, in bytes (8 MiB).
 ///
-/// Values up to 5,000 bytes with their key are cheapest. An adapter may split larger ones.
+/// Values of up to 5,000 bytes including their key are cheapest. An implementation may split larger ones.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
 
-/// Most keys in one batch.
+/// Maximum number of keys in one batch.
 pub const BATCH_KEYS_MAX: usize = 400;
 
-/// Most bytes of keys and values in one batch (16 MiB). The limit bounds the memory that a batch takes.
+/// Maximum total size of the keys and values in one batch (16 MiB), which bounds its memory use.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
-/// Keeps values under ordered keys, with atomic batches and an explicit durable flush.
+/// An ordered key-value store with atomic batches and an explicit durable flush.
 ///
-/// A store is synchronous and has a single owner. Every call finishes its work before it returns, and calls
-/// never overlap. Batches reach the disk in the order of their application, each whole or not at all. An
-/// adapter may write in the background, so an unflushed batch may survive a crash. In that case every earlier
-/// batch survives too.
+/// A store is synchronous and has a single owner. Every call finishes its work before it returns, and calls never
+/// overlap. Batches reach the disk atomically and in the order of their application. An implementation may write in the
+/// background, so an unflushed batch may survive a crash. In that case every earlier batch survives too.
 ///
 /// Two kinds of failure leave the store unchanged and usable:
 ///
-/// - a broken limit, such as [`StoreError::KeyTooLong`]
+/// - an exceeded limit, such as [`StoreError::KeyTooLong`]
 /// - damage in a record that a batch was about to replace
 ///
-/// Any other failure of [`apply`](Store::apply) or [`flush`](Store::flush) poisons the store, because memory
-/// and disk may then differ. Every later call fails with [`StoreError::Poisoned`] until the owner reopens the
-/// store.
+/// Any other failure of [`apply`](Store::apply) or [`flush`](Store::flush) poisons the store, because memory and disk
+/// may then differ. Every later call fails with [`StoreError::Poisoned`] until the store is reopened.
 pub trait Store: Send + 'static {
     /// Returns the value of a key, or `None` if there is none.
     ///
@@ -96,12 +94,11 @@ pub trait Store: Send + 'static {
     /// Returns the live bytes of the store and its size on disk. Both are 0 for stores in memory.
     fn space(&self) -> Space;
 
-    /// Takes one step of compaction, which copies the live records and leaves the garbage behind.
+    /// Performs one step of compaction, which copies the live records to reclaim disk space.
     ///
-    /// One step takes some milliseconds. Compaction begins if `is_wanted`, or if garbage exceeds the
-    /// adapter's limit. The store stays usable between steps. A failure ends the attempt and leaves the store
-    /// unchanged. The store also stays usable, unless the error says otherwise. The default implementation
-    /// has no garbage to drop.
+    /// A step takes a few milliseconds. Compaction starts if `is_wanted`, or if garbage exceeds the implementation's
+    /// limit. The store stays usable between steps. A failure ends the attempt and leaves the store unchanged and,
+    /// unless the error says otherwise, usable. The default implementation does nothing.
     fn rewrite(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
         let _ = is_wanted;
         Ok(Rewriting::Idle)
@@ -122,9 +119,9 @@ pub struct Space {
 pub enum Rewriting {
     /// The store has nothing to compact.
     Idle,
-    /// More steps follow.
+    /// Compaction is in progress and needs further steps.
     UnderWay,
-    /// The last step is done.
+    /// This step completed the compaction.
     Done,
 }
 
@@ -173,10 +170,10 @@ pub enum Order {
     Descending,
 }
 
-/// Changes that a store applies all or nothing.
+/// A set of puts and deletes that a store applies atomically.
 ///
-/// A later change of a key replaces an earlier one, as if the store had applied both in order.
-/// [`Store::apply`] checks the limits; a growing batch does not.
+/// A later change of a key replaces an earlier one. Limits are checked by [`Store::apply`], not while the batch is
+/// built.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Batch {
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -242,7 +239,7 @@ impl Batch {
 
 /// Visits a range as [`Store::scan`] does, but continues past damaged records.
 ///
-/// The visitor receives damaged records without their value. Returns whether the visitor broke off.
+/// The visitor receives `None` as the value of a damaged record. Returns whether the visitor stopped the scan.
 pub fn scan_around<S: Store + ?Sized>(
     store: &S,
     (mut start, mut end): (Vec<u8>, Vec<u8>),

@@ -1,9 +1,9 @@
 //! Impact analysis: the sites that a change can affect, the paths that it changes there, and the overrides that mask
 //! it.
 //!
-//! A [`SiteReach`] parses an object's selector once and then tests many sites against it. This is sufficient, because
-//! only the objects that may apply determine a site's configuration. An [`Impact`] compares two resolutions of one
-//! site.
+//! A [`SelectorReach`] parses an object's selector once and then tests many sites against it. This is sufficient,
+//! because only the objects that may apply determine a site's configuration. An [`Impact`] compares two resolutions of
+//! one site.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -23,7 +23,7 @@ pub struct Path(Vec<String>);
 /// Why a string is not a valid path.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PathError {
-    /// The text is empty.
+    /// The string is empty.
     #[error("the path is empty")]
     Empty,
     /// The path has two adjacent dots, or a dot at an end.

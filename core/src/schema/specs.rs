@@ -54,13 +54,13 @@ pub struct OverrideSpec<'a> {
     pub priority: u16,
     /// The sites to which the override applies. An override of a single site has no selector.
     pub selector: Option<Selector<'a>>,
-    /// The values that differ.
+    /// The configuration tree to merge over lower layers, if any.
     pub values: Option<&'a Map<String, Value>>,
     /// Values of variables.
     pub vars: Option<&'a Map<String, Value>>,
     /// App entries, as in the resource.
     pub apps: &'a [Value],
-    /// Whether a node has recorded the expiry of the present `expiresAt`.
+    /// Whether a node has recorded that the current `expiresAt` has passed.
     pub is_expired: bool,
 }
 
@@ -87,9 +87,9 @@ pub struct AppSpec<'a> {
 pub struct ReleaseSpec<'a> {
     /// The app of the release.
     pub app: &'a str,
-    /// The version.
+    /// The app's version.
     pub version: &'a str,
-    /// The digest.
+    /// The content digest, as `sha256:<64 hex digits>`.
     pub digest: &'a str,
     /// Whether sites must no longer run the release.
     pub is_yanked: bool,
@@ -98,7 +98,7 @@ pub struct ReleaseSpec<'a> {
 }
 
 impl<'a> ProfileSpec<'a> {
-    /// Reads only the lifecycle. For most unselected profiles that is enough.
+    /// Parses only the lifecycle, which is enough to skip unpublished profiles.
     pub fn read_lifecycle(spec: &Value) -> Result<Lifecycle, FieldError> {
         match spec.get("lifecycle").map(|value| value.as_str().ok_or(value)) {
             None | Some(Ok("Published")) => Ok(Lifecycle::Published),
@@ -115,7 +115,7 @@ impl<'a> ProfileSpec<'a> {
         Selector::read(value, "spec.selector")
     }
 
-    /// Reads the spec.
+    /// Parses a `Profile`'s spec, stopping at the first error.
     pub fn read(spec: &'a Value) -> Result<Self, FieldError> {
         let map = object(spec)?;
         let mut list_keys = Vec::new();
@@ -144,7 +144,7 @@ impl<'a> OverrideSpec<'a> {
         ProfileSpec::read_selector(spec)
     }
 
-    /// Reads the spec.
+    /// Parses an `Override`'s spec, stopping at the first error.
     pub fn read(spec: &'a Value) -> Result<Self, FieldError> {
         let map = object(spec)?;
         let expires_at = text_at(map, "expiresAt")?;
@@ -180,7 +180,7 @@ impl<'a> ClusterSpec<'a> {
 }
 
 impl<'a> SiteSpec<'a> {
-    /// Reads the spec. A site without one gets the defaults.
+    /// Parses a `Site`'s spec. A null spec gives the defaults.
     pub fn read(spec: &'a Value) -> Result<Self, FieldError> {
         if spec.is_null() {
             return Ok(Self { region: "", vars: None, local_paths: None });
@@ -203,7 +203,7 @@ impl<'a> SiteSpec<'a> {
 }
 
 impl<'a> AppSpec<'a> {
-    /// Reads the spec.
+    /// Parses an `App`'s spec, stopping at the first error.
     pub fn read(spec: &'a Value) -> Result<Self, FieldError> {
         let mut channels = BTreeMap::new();
         for (name, version) in map_at(object(spec)?, "channels")?.into_iter().flatten() {
@@ -216,7 +216,7 @@ impl<'a> AppSpec<'a> {
 }
 
 impl<'a> ReleaseSpec<'a> {
-    /// Reads the spec.
+    /// Parses a `Release`'s spec, stopping at the first error.
     pub fn read(spec: &'a Value) -> Result<Self, FieldError> {
         let map = object(spec)?;
         let needed = |name: &str| {
@@ -273,7 +273,7 @@ fn check_override(spec: &Map<String, Value>, name: &str, errors: &mut Errors) {
     let permanent = spec.get("permanent") == Some(&Value::Bool(true));
     match (spec.contains_key("expiresAt"), permanent) {
         (false, false) => {
-            errors.push("spec.expiresAt", "is required: say when the exception ends, or permanent: true");
+            errors.push("spec.expiresAt", "is required: set the time at which the override expires, or permanent: true");
         }
         (true, true) => errors.push("spec.permanent", "contradicts expiresAt; keep one of them"),
         _ => {}
@@ -363,7 +363,7 @@ fn has_form_of_rfc3339(text: &str) -> bool {
 
 /// Checks a duration in Go style: `1h30m`, `250ms`.
 pub(super) fn check_duration(text: &str) -> Result<(), String> {
-    // Older nodes refuse days in a resource.
+    // Older nodes reject the unit `d` in a resource.
     let is_good = !text.contains('d') && super::duration::milliseconds(text).is_some();
     if is_good { Ok(()) } else { Err(format!("{text:?} is not a duration such as 90s, 1h30m or 250ms")) }
 }
@@ -377,7 +377,7 @@ pub(super) fn check_digest(text: &str) -> Result<(), String> {
     Err(format!("{text:?} is not sha256: and 64 lowercase hex digits"))
 }
 
-/// Checks a count, or a percentage as text.
+/// Checks a count, or a percentage given as a string.
 pub(super) fn check_portion(value: &Value) -> Result<(), String> {
     let percent = value.as_str().and_then(|text| text.strip_suffix('%'));
     if value.as_u64().is_some() || percent.is_some_and(|n| n.parse::<u8>().is_ok_and(|n| n <= 100)) {

@@ -274,7 +274,7 @@ fn times_are_those_of_rfc_3339() {
     ] {
         let old = override_until(unusual);
         assert!(validate("Override", &old).is_err(), "{unusual}");
-        // A resource that has such a time already takes other changes, but no second one.
+        // A resource that already has such a time accepts other changes, but no new non-standard time.
         let mut changed = old.clone();
         changed["metadata"]["labels"] = json!({"class": "store"});
         assert_eq!(validate_change("Override", "store-17.a", Some(&old), &changed), Ok(()), "{unusual}");

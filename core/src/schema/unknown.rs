@@ -5,7 +5,8 @@ use serde_json::Value;
 use super::errors::join;
 use super::shape::{SELECTOR_FIELDS, Shape};
 
-/// Removes unknown fields of a value, unless `before` has the same ones. `at` is the dotted path of the value.
+/// Removes the unknown fields of `value`, except those that are equal in `before`, and appends their paths to `taken`.
+/// `at` is the dotted path of `value`.
 pub(super) fn take(value: &mut Value, before: &Value, shape: &Shape, at: &str, taken: &mut Vec<String>) {
     match (value, shape) {
         (Value::Object(map), Shape::Fields(fields)) => {

@@ -9,13 +9,13 @@ use super::names::type_name;
 use crate::json::canonical::INTEGER_MAX;
 use crate::resolve::path::push_key;
 
-/// The largest live document, in bytes of compact JSON.
+/// Maximum size of a live document, in bytes of compact JSON.
 pub const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 
-/// The largest single value (a scalar or a list), in bytes of compact JSON.
+/// Maximum size of a single value (a scalar or a list), in bytes of compact JSON.
 pub const VALUE_BYTES_MAX: usize = 32 * 1024;
 
-/// The deepest nesting below the root of a resource, in levels.
+/// Maximum nesting depth below the root of a resource.
 pub const DEPTH_MAX: usize = 32;
 
 /// The marker that removes a key or an element of a keyed list.
@@ -76,12 +76,12 @@ pub(super) fn check_tree(tree: &Value, at: &str, errors: &mut Errors) {
         return;
     };
     for marker in [DELETE, NULL, REPLACE].into_iter().filter(|marker| root.contains_key(*marker)) {
-        errors.push(join(at, marker), "markers stand below a key, not at the root of the tree");
+        errors.push(join(at, marker), "markers must be nested under a key, not at the root of the tree");
     }
     check_entries(root, &mut at.to_owned(), errors);
 }
 
-/// Checks the values of a map at the path `at`, which it leaves as it was.
+/// Checks the values of a map. `at` is the map's path; it serves as a buffer and is restored on return.
 fn check_entries(map: &Map<String, Value>, at: &mut String, errors: &mut Errors) {
     let end = at.len();
     for (key, value) in map {
@@ -131,8 +131,7 @@ fn check_value(value: &Value, place: Place, at: &mut String, errors: &mut Errors
     }
 }
 
-/// Returns whether a text contains a private key of any type in PEM. Certificates and public keys are
-/// allowed.
+/// Returns whether a string contains a PEM private key of any type. Certificates and public keys are allowed.
 fn has_private_key(text: &str) -> bool {
     if text.len() < "-----BEGIN PRIVATE KEY-----".len() {
         return false;
@@ -154,7 +153,7 @@ fn check_markers(value: &Value, place: Place) -> Result<(), String> {
             return Err("an element is deleted by its key: {<key>: …, $delete: true}".into());
         }
         if place == Place::Element && marker == REPLACE {
-            return Err("$replace stands below a key, not in a list".into());
+            return Err("$replace must be nested under a key, not used as a list element".into());
         }
         if marker != REPLACE && map.get(marker) != Some(&Value::Bool(true)) {
             return Err(format!("{marker} takes true and nothing else"));

@@ -86,7 +86,7 @@ impl<'a> Declaration<'a> {
         Ok(())
     }
 
-    /// Converts a fact, which is text, to the type of the variable.
+    /// Parses the string value of a site attribute as the variable's type.
     pub(crate) fn convert(&self, text: &str) -> Result<Value, String> {
         let wrong = || format!("{text:?} is not a value of type {}", self.kind.name());
         match self.kind {
@@ -112,7 +112,7 @@ pub(crate) enum Kind {
     Boolean,
 }
 
-/// A fact about the site that can provide a variable's value.
+/// An attribute of the site that can provide a variable's value, as named in `from`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fact {
     Name,

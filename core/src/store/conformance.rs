@@ -1,7 +1,7 @@
-//! The properties that every [`Store`] adapter must pass, with one function for each.
+//! Conformance tests for [`Store`] implementations, with one function per property.
 //!
-//! The tests of an adapter call [`run`]. They also call [`poisoned_after_a_failed_flush`] with a store whose
-//! next flush fails. A broken property panics with the expectation.
+//! An implementation's tests call [`run`]. They also call [`poisoned_after_a_failed_flush`] with a store whose next
+//! flush fails. A violated property panics.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use super::{
 
 /// Checks every property, each on a new store from `make`.
 ///
-/// `reopen` drops the store, with the losses that a crash may cause, and opens it on its old disk.
+/// `reopen` must drop the store, losing at most what a crash may lose, and open it again on the same disk.
 pub fn run<S: Store>(mut make: impl FnMut() -> S, mut reopen: impl FnMut(S) -> S) {
     gets_what_was_put(make());
     deletes_and_stays_deleted(make());
@@ -31,13 +31,13 @@ pub fn run<S: Store>(mut make: impl FnMut() -> S, mut reopen: impl FnMut(S) -> S
     flushes_with_nothing_to_do(make());
 }
 
-/// Checks that a failed flush closes the store to every further call. Returns the poisoned store.
+/// Checks that every call fails after a failed flush. Returns the poisoned store.
 pub fn poisoned_after_a_failed_flush<S: Store>(mut store: S) -> S {
     put(&mut store, b"price", b"1.00");
 
-    let failure = store.flush().expect_err("this store was made to fail its flush");
+    let failure = store.flush().expect_err("the flush was set up to fail");
 
-    assert!(matches!(failure, StoreError::Io { .. }), "a disk failure keeps its source: {failure:?}");
+    assert!(matches!(failure, StoreError::Io { .. }), "expected an I/O error with its source, got {failure:?}");
     assert!(matches!(store.get(b"price"), Err(StoreError::Poisoned)));
     let scanned = store.scan(b"a", b"z", Order::Ascending, &mut |_, _| ControlFlow::Continue(()));
     assert!(matches!(scanned, Err(StoreError::Poisoned)));

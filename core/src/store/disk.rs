@@ -1,27 +1,24 @@
-//! A store in files. Sled keeps it by default, and redb on request: see [`StoreEngine`].
+//! The on-disk store, backed by sled (the default) or redb: see [`StoreEngine`].
 //!
 //! This module adds the guarantees that the engines lack:
 //!
-//! - **Durability.** A flush returns once the device has everything. No panic of an engine escapes
-//!   (`disk/engine.rs`, with one file below it for each engine). Where the file system cannot guarantee that, the
-//!   store reports a [`PowerLossRisk`] (`disk/file_system.rs`).
+//! - **Durability.** A flush returns once all data is on the device, and engine panics become errors (`disk/engine.rs`,
+//!   with one submodule per engine). Where the file system cannot guarantee durability, the store reports a
+//!   [`PowerLossRisk`] (`disk/file_system.rs`).
 //! - **Safe recovery.** Opening a damaged store leaves it unchanged, or backs it up first (`disk/recovery.rs`).
-//! - **Cheap flushes.** A small flush is one write and one sync of a journal (`disk/journal.rs`).
+//! - **Cheap flushes.** A small flush is one write and one fsync of a write-ahead journal (`disk/journal.rs`).
 //! - **Integrity.** Every record carries a checksum over its key and value (`disk/record.rs`).
-//! - **Large values.** Sled moves large pages into files that our flush does not sync. This module therefore
-//!   splits large values (`disk/record.rs`).
-//! - **Failed writes.** A store reads from the device at its start, never from the system's cache
-//!   (`disk/device.rs`).
-//! - **Loss.** An acknowledgement mark tells a truncated log from a short one (`disk/durable_watermark.rs`,
-//!   `disk/generation.rs`).
-//! - **Ownership.** A format record and a lock protect the directory (`disk/directory.rs`).
-//! - **Room.** Compaction copies the live records once most of the store is garbage (`disk/compact.rs`).
-//! - **Migration.** A store of an older format or of the other engine moves to the wanted one
-//!   (`disk/migrate.rs`).
+//! - **Large values.** Sled moves large pages into separate files that syncing its log does not cover, so large values
+//!   are split (`disk/record.rs`).
+//! - **Failed writes.** On opening, the store reads from the device, never from the page cache (`disk/device.rs`).
+//! - **Loss detection.** An acknowledgement mark outside the engine reveals a truncated log
+//!   (`disk/durable_watermark.rs`, `disk/generation.rs`).
+//! - **Exclusive access.** A format record and a lock protect the directory (`disk/directory.rs`).
+//! - **Disk space.** Compaction copies the live records once most of the store is garbage (`disk/compact.rs`).
+//! - **Migration.** A store can be converted from an older format or the other engine (`disk/migrate.rs`).
 //!
-//! This module does not detect damage that makes an engine miss single pages. Such records read as absent, or
-//! as an older version of themselves. A flipped bit can cause that. The chains of events and the comparison with
-//! peers reveal such losses.
+//! This module does not detect damage that makes an engine miss single pages, which a flipped bit can cause. Such
+//! records read as absent or stale. The hash chains of events and anti-entropy with peers reveal those losses.
 
 mod compact;
 mod device;
@@ -52,18 +49,18 @@ pub use self::engine::{BACKGROUND_MS, StoreEngine, UnknownEngine};
 /// Options for opening a [`DiskStore`].
 #[derive(Debug, Clone)]
 pub struct DiskOptions {
-    /// The engine of the store. `None` takes the engine of an existing store, and sled for a new one.
+    /// The storage engine. `None` selects the engine of an existing store, and sled for a new one.
     ///
-    /// Opening fails if another engine keeps the existing store.
+    /// Opening fails if the existing store uses another engine.
     pub engine: Option<StoreEngine>,
-    /// Bytes of the engine's page cache. Redb keeps to this limit; sled only tries to.
+    /// Size of the engine's page cache in bytes. A hard limit for redb, and best effort for sled.
     pub cache_bytes: u64,
     /// Opens a store that lost acknowledged flushes, and accepts its remaining records as complete.
     ///
     /// A node may use this only if it fetches the lost events from its peers before it writes. The store is
     /// backed up first, which needs disk space for a copy.
     pub accept_loss: bool,
-    /// Has no effect, because sled runs without its background thread. It remains for programs that set it.
+    /// Has no effect, because sled runs without its background thread. Retained for API compatibility.
     pub background_ms: u64,
 }
 
@@ -73,29 +70,29 @@ impl Default for DiskOptions {
     }
 }
 
-/// Most bytes that a new generation takes, as a multiple of the live bytes. Some segments come on top.
+/// Upper bound on a new generation's size as a multiple of the live bytes, excluding a few segments of overhead.
 const NEW_TIMES: u64 = 2;
 /// Compaction starts once the disk holds more than this multiple of the live bytes, plus [`GARBAGE_BYTES`].
 ///
 /// Sled's own garbage collection leaves a store at two to four times its live bytes.
 const GARBAGE_TIMES: u64 = 3;
 const GARBAGE_BYTES: u64 = 8 << 20;
-/// Bytes written between two automatic compactions, as a multiple of the live bytes.
+/// Minimum amount written between two automatic compactions, as a multiple of the live bytes.
 ///
-/// By then the garbage is worth the copy, and the copy is small beside sled's own writes.
+/// This keeps the write amplification of compaction small compared with sled's own.
 const WRITTEN_TIMES: u64 = 4;
 
-/// Keeps records in a directory of its own.
+/// A durable [`Store`] in a dedicated directory.
 ///
-/// The store is made for small batches. With sled, a batch takes about four times its size in memory while the
-/// journal holds it.
+/// It is optimised for small batches. With sled, a batch takes about four times its size in memory while it is in the
+/// journal.
 ///
-/// Dropping the store closes it, and logs a failure. [`close`](DiskStore::close) returns it.
+/// Dropping the store closes it and logs any error. Call [`close`](DiskStore::close) to get the error instead.
 #[derive(Debug)]
 pub struct DiskStore {
-    /// The generation that holds the records.
+    /// The generation that serves reads and writes.
     held: Generation,
-    /// The running compaction, if any. Its generation replaces `held` at the end.
+    /// The running compaction, if any. Its generation replaces `current` when it finishes.
     rewrite: Option<Rewrite>,
     /// The thread that closes and removes the previous generation.
     retired: Option<JoinHandle<()>>,
@@ -143,10 +140,10 @@ impl DiskStore {
         })
     }
 
-    /// Moves the store in a directory to another engine, and returns the path of the backup.
+    /// Migrates the store in a directory to another engine, and returns the path of the backup.
     ///
-    /// Returns `None` if that engine already keeps the store. The move copies the whole store once. No
-    /// process may have the store open. An interrupted move leaves the store unchanged.
+    /// Returns `None` if it already uses that engine. Migration copies the whole store once, and no process may have it
+    /// open. An interrupted migration leaves the store unchanged.
     pub fn migrate(dir: &Path, to: StoreEngine) -> Result<Option<PathBuf>, StoreError> {
         let mut directory = Directory::claim(dir, to)?;
         if directory.engine() == to {
@@ -157,15 +154,15 @@ impl DiskStore {
         Ok(Some(backup))
     }
 
-    /// Returns the backups that migrations, and recoveries of a damaged store, left in a directory.
+    /// Lists the backups that migrations and damage recovery have left in a directory.
     ///
-    /// The backup of a migration is a whole store for the version that wrote it. Operators may remove backups that
-    /// they do not need.
+    /// A migration's backup is a complete store, readable by the version that wrote it. Operators may remove backups
+    /// that they do not need.
     pub fn backups(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
         migrate::backups(dir)
     }
 
-    /// Returns the engine that keeps the store.
+    /// Returns the store's engine.
     pub fn engine(&self) -> StoreEngine {
         self.directory.engine()
     }
@@ -175,9 +172,9 @@ impl DiskStore {
         &self.directory.path
     }
 
-    /// Closes the store: empties the journal into the engine, and makes the acknowledgement mark durable.
+    /// Closes the store: checkpoints the journal into the engine, and fsyncs the acknowledgement mark.
     ///
-    /// Flushed batches are kept even if this fails.
+    /// Flushed batches survive even if this fails.
     pub fn close(mut self) -> Result<(), StoreError> {
         self.close_once()
     }
@@ -203,7 +200,7 @@ impl DiskStore {
         Ok(written)
     }
 
-    /// Returns the value that a head describes.
+    /// Decodes a record's value from its head, reassembling split values and verifying the checksums.
     fn value(&self, key: &[u8], head: &[u8]) -> Result<Vec<u8>, StoreError> {
         let broken = |reason: &str| StoreError::Damaged {
             key: Some(key.to_vec()),
@@ -227,7 +224,7 @@ impl DiskStore {
         }
     }
 
-    /// Reads an entry of a record.
+    /// Reads one engine entry (head or piece) of the record `key`.
     fn read(&self, key: &[u8], entry_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.held.get(entry_key, key)
     }
@@ -259,7 +256,7 @@ impl DiskStore {
         let old_pieces = match old_head.as_deref().map(|head| record::decode_head(key, head)) {
             None | Some(Some(Head::Whole(_))) => 0,
             Some(Some(Head::Split { bytes, .. })) => record::pieces(bytes),
-            // A damaged head does not tell its pieces, so the loop below tries each number in turn.
+            // A damaged head gives no piece count, so the loop below probes each number in turn.
             Some(None) => u16::MAX,
         };
         while number < old_pieces {
@@ -273,7 +270,7 @@ impl DiskStore {
         Ok(sizes)
     }
 
-    /// Returns whether most of the store is garbage, and compaction worth its cost.
+    /// Returns whether most of the store is garbage, so that compaction is worth its cost.
     fn is_wasteful(&self) -> bool {
         let Space { live_bytes, disk_bytes } = self.space();
         let is_early = self.put_bytes.is_some_and(|bytes| bytes < live_bytes.saturating_mul(WRITTEN_TIMES));
@@ -310,12 +307,12 @@ impl DiskStore {
         let former = std::mem::replace(&mut self.held, anew);
         self.retired = Some(thread::spawn(move || {
             if let Err(error) = former.remove() {
-                tracing::warn!(%error, "the old generation of the store stays on disk until the next start");
+                tracing::warn!(%error, "cannot remove the store's old generation; it stays on disk until the next start");
             }
         }));
     }
 
-    /// Stops compaction and frees its room. The current generation stays in use.
+    /// Aborts compaction and deletes its files. The current generation stays in use.
     fn abandon_rewrite(&mut self) {
         self.rewrite = None;
         self.wait_for_retired();
@@ -323,7 +320,7 @@ impl DiskStore {
         if !self.poisoned
             && let Err(error) = self.directory.remove_others()
         {
-            tracing::warn!(%error, "the unfinished generation of the store stays on disk until the next start");
+            tracing::warn!(%error, "cannot remove the store's unfinished generation; it stays on disk until the next start");
         }
     }
 
@@ -389,7 +386,7 @@ impl Store for DiskStore {
 
     fn space(&self) -> Space {
         let disk_bytes = self.directory.bytes().unwrap_or_else(|error| {
-            tracing::warn!(dir = %self.dir().display(), %error, "size on disk is unknown");
+            tracing::warn!(dir = %self.dir().display(), %error, "cannot determine the store's size on disk");
             0
         });
         Space { live_bytes: self.held.live_bytes, disk_bytes }
@@ -408,7 +405,7 @@ impl Store for DiskStore {
 impl Drop for DiskStore {
     fn drop(&mut self) {
         if let Err(error) = self.close_once() {
-            tracing::error!(%error, "the store did not close in order; the next start reads its journal");
+            tracing::error!(%error, "the store did not close cleanly; the next start replays its journal");
         }
         self.wait_for_retired();
     }

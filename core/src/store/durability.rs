@@ -1,4 +1,4 @@
-//! Conditions under which a power loss can take acknowledged writes, although every flush succeeded.
+//! Conditions under which a power loss can destroy acknowledged writes, although every flush succeeded.
 
 use std::path::PathBuf;
 

@@ -64,8 +64,7 @@ pub enum StoreError {
     #[error(transparent)]
     NoRoom(#[from] NoRoom),
 
-    /// The disk has no room for the second copy that compaction or migration writes. The store changed
-    /// nothing.
+    /// The disk has no space for the second copy that compaction or migration writes. The store is unchanged.
     #[error(
         "compaction needs {needed_bytes} bytes on the disk of {}, and {free_bytes} are free above the \
          reserve; free some, or move the data directory to a larger disk",
@@ -99,7 +98,7 @@ pub enum StoreError {
         holder: Option<u32>,
     },
 
-    /// The settings ask for one engine, but another engine keeps the store. The call changed nothing.
+    /// The configured engine differs from the one that the store uses. The call changed nothing.
     #[error(
         "the store in {} uses {found}, and the settings name {wanted}: name {found} or no engine, or stop \
          the node and run `driftless migrate-store --to {wanted}`",
@@ -108,9 +107,9 @@ pub enum StoreError {
     OtherEngine {
         /// The directory.
         dir: PathBuf,
-        /// The engine that keeps it.
+        /// The engine that the store uses.
         found: StoreEngine,
-        /// The engine that the settings ask for.
+        /// The configured engine.
         wanted: StoreEngine,
     },
 
@@ -159,7 +158,7 @@ impl StoreError {
     }
 }
 
-/// The disk has less free space than its reserve, so the node writes nothing.
+/// Error for a write while the free disk space is below the reserve.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the disk of {} has {free_bytes} bytes left, and {reserve_bytes} are kept in reserve: the node takes no \

@@ -1,17 +1,16 @@
-//! A store with a failing disk, for simulation. Its failures are deterministic, and it counts each kind.
+//! A store with injected disk faults, for simulation. Its faults are deterministic, and it counts each kind.
 //!
-//! The disk is a [`MemoryStore`] behind a simulated device with these failures:
+//! The disk is a [`MemoryStore`] behind a simulated device with these faults:
 //!
-//! - Reads and writes fail by chance. A failed write may still have reached the device.
-//! - The device is full until it has room again.
-//! - Single records rot: they do not match their checksum until a store rewrites them.
-//! - A loss of power keeps each unflushed batch whole, in part or not at all, independently of the others.
-//!   This simulates torn and reordered writes.
+//! - Reads and writes fail at random. A failed write may still have reached the device.
+//! - The device is full until the test frees it.
+//! - Single records suffer bit rot: they fail their checksum until they are rewritten.
+//! - A power loss persists each unflushed batch fully, partly or not at all, independently of the others. This
+//!   simulates torn and reordered writes.
 //!
-//! An engine that keeps the promises of [`Store`] then undoes every batch from the first incomplete one on.
+//! Recovery then rolls back every batch from the first incomplete one on, as [`Store`] requires of an engine.
 //!
-//! [`FaultyStore::after_power_loss`] reopens the disk. [`FaultyStore::image`] returns the contents of a
-//! backup.
+//! [`FaultyStore::after_power_loss`] reopens the disk. [`FaultyStore::image`] returns the contents of a backup.
 
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
@@ -23,10 +22,10 @@ use std::{fmt, io};
 use super::memory::Bytes;
 use super::{Batch, MemoryReads, MemoryStore, Order, Space, Store, StoreError, Visit};
 
-/// A kind of failure.
+/// A kind of injected disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreFault {
-    /// The store refused a batch. The batch may be on the device or not.
+    /// Applying a batch failed. The batch may or may not have reached the device.
     FailedWrite,
     /// A flush failed. The batches that it covered do not count as durable.
     FailedFlush,
@@ -89,7 +88,7 @@ impl FaultCounts {
     }
 }
 
-/// Failure rates, as calls out of a million.
+/// Failure rates, in failures per million calls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FailureRates {
     /// Failing calls of [`Store::apply`].
@@ -105,7 +104,7 @@ pub struct FailureRates {
 pub struct FaultyStore {
     disk: MemoryStore,
     rates: Cell<FailureRates>,
-    /// State of the random numbers that decide on failures. Reads also draw from it, so it is a cell.
+    /// State of the random number generator. It is a cell because reads also advance it.
     drawn: Cell<u64>,
     is_full: Cell<bool>,
     /// Values that rotted, identified by their address in memory. A rewritten record is sound, even with
@@ -128,14 +127,13 @@ impl FaultyStore {
         self.rates.set(rates);
     }
 
-    /// Makes the device full, or gives it room again.
+    /// Sets whether the device is full.
     pub fn set_full(&self, is_full: bool) {
         self.is_full.set(is_full);
     }
 
-    /// Makes a record rot if `may_rot` accepts its key, and returns the key.
-    ///
-    /// `number` counts all records in key order, and starts again after the last one.
+    /// Corrupts the record at index `number` (in key order, modulo the number of records) if `may_rot` accepts its key,
+    /// and returns the key.
     pub fn rot(&self, number: u64, may_rot: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
         let place = number.checked_rem(self.disk.len() as u64)?;
         let (key, value) = self.disk.records().nth(usize::try_from(place).ok()?)?;

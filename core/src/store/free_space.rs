@@ -11,7 +11,7 @@ const RESERVE_SHARE: u64 = 8;
 pub struct DiskRoom {
     /// Bytes that are free.
     pub free_bytes: u64,
-    /// Bytes of the reserve. It leaves operators room to clean up.
+    /// Bytes that the node leaves free, so that operators can still clean up.
     pub reserve_bytes: u64,
 }
 

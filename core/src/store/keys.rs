@@ -1,52 +1,52 @@
-//! The keys of a replica's records. No other file constructs them.
+//! The key layout of a replica's store. No other file constructs keys.
 //!
 //! | key | record |
 //! | --- | --- |
-//! | `m` | the fleet, and the tag of the log |
-//! | `p` | the highest assigned position |
-//! | `s SCOPE` | a scope: its vector and its documents |
+//! | `m` | the fleet's id, and the tag of the log |
+//! | `p` | the highest assigned log position |
+//! | `s SCOPE` | a scope: its version vector and its documents |
 //! | `d SCOPE 0 KIND NAME` | the state of a document |
 //! | `d SCOPE 0 TABLE …` | an index of a scope of entries: see [`EntryIndex`] |
-//! | `t LAST` | a record of the log's unsettled tail, by its last position |
-//! | `r SCOPE 0 LAST` | a run of a scope's settled log, by its last position |
-//! | `e` | documents that wait for their re-execution |
-//! | `l NAME` | a node's own record, which is not replicated |
+//! | `t LAST` | a record of the shared log, by its last position |
+//! | `r SCOPE 0 LAST` | a segment of a scope's log, by its last position |
+//! | `e` | documents that await replay |
+//! | `l NAME` | a node-local record, which is not replicated |
 //! | `c SCOPE` | a decommissioned scope |
-//! | `f SCOPE` | mark: the scope is being evicted |
-//! | `w SCOPE` | mark: the scope's log is being rewritten |
-//! | `xp LAST` | quarantined entries of the log, by their last position |
-//! | `xl SCOPE` | the vector of a scope before entries of it were quarantined |
-//! | `xs SCOPE` | mark: the scope's log is being quarantined from a position on |
-//! | `xa` | mark: all scopes are being rebuilt from their logs |
+//! | `f SCOPE` | marker: the scope is being evicted |
+//! | `w SCOPE` | marker: the scope's log is being rewritten |
+//! | `xp LAST` | quarantined log entries, by their last position |
+//! | `xl SCOPE` | the version vector of a scope before some of its entries were quarantined |
+//! | `xs SCOPE` | marker: the scope's log is being quarantined from a position on |
+//! | `xa` | marker: all scopes are being rebuilt from their logs |
 
 use crate::name::{Document, Kind, Scope};
 
-/// The first key of a range, and the first key after it.
+/// A half-open range of keys: inclusive start and exclusive end.
 pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
 
-/// The store's own record.
+/// Key of the store's identity record: the fleet's id and the log's tag.
 pub(crate) const STORE: &[u8] = b"m";
-/// The highest assigned position.
+/// Key of the highest assigned log position.
 pub(crate) const POSITION: &[u8] = b"p";
-/// Documents that wait for their re-execution.
+/// Key of the record of documents that await replay.
 pub(crate) const REEXECUTION: &[u8] = b"e";
-/// Mark during a rebuild of all scopes.
+/// Key of the marker that exists while all scopes are being rebuilt.
 pub(crate) const REBUILD: &[u8] = b"xa";
 
-/// Records of scopes.
+/// Keys of the scopes' state records.
 pub(crate) const SCOPE: PerScope = PerScope(b"s");
-/// Decommissioned scopes.
+/// Keys of the markers of decommissioned scopes.
 pub(crate) const DECOMMISSIONED: PerScope = PerScope(b"c");
-/// Marks of evictions.
+/// Keys of the markers of evictions in progress.
 pub(crate) const EVICTION: PerScope = PerScope(b"f");
-/// Marks of logs that are being rewritten.
+/// Keys of the markers of log rewrites in progress.
 pub(crate) const REWRITE: PerScope = PerScope(b"w");
-/// Vectors from before a quarantine.
+/// Keys of the scopes' version vectors from before a quarantine.
 pub(crate) const HELD_BEFORE: PerScope = PerScope(b"xl");
-/// Marks of logs that are being quarantined.
+/// Keys of the markers of quarantines in progress.
 pub(crate) const QUARANTINE: PerScope = PerScope(b"xs");
 
-/// Keys of which each scope has one.
+/// A key prefix under which each scope has one key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PerScope(&'static [u8]);
 
@@ -110,32 +110,32 @@ pub(crate) fn documents_in(scope: &Scope) -> KeyRange {
     within(b"d", scope)
 }
 
-/// Returns the key of a tail record, by its last position.
+/// Returns the key of a shared log record, by its last position.
 pub(crate) fn tail(last: u64) -> Vec<u8> {
     [b"t".as_slice(), &last.to_be_bytes()].concat()
 }
 
-/// Returns the range of all keys of the log's tail.
+/// Returns the key range of the shared log.
 pub(crate) fn whole_tail() -> KeyRange {
     with_prefix(b"t")
 }
 
-/// Returns the key of a run of a scope's log, by its last position.
+/// Returns the key of a segment of a scope's log, by its last position.
 pub(crate) fn run(scope: &Scope, last: u64) -> Vec<u8> {
     [b"r".as_slice(), scope.as_str().as_bytes(), &[0], &last.to_be_bytes()].concat()
 }
 
-/// Returns the range of the keys of a scope's runs.
+/// Returns the key range of a scope's segments.
 pub(crate) fn runs_in(scope: &Scope) -> KeyRange {
     within(b"r", scope)
 }
 
-/// Returns the range of the keys of all runs.
+/// Returns the key range of all segments.
 pub(crate) fn all_runs() -> KeyRange {
     with_prefix(b"r")
 }
 
-/// Returns the scope of a run's key.
+/// Parses the scope from a segment's key.
 pub(crate) fn scope_of_run(key: &[u8]) -> Option<Scope> {
     let name = key.get(1..)?.split(|byte| *byte == 0).next()?;
     std::str::from_utf8(name).ok()?.parse().ok()
@@ -156,7 +156,7 @@ pub(crate) fn position(key: &[u8]) -> u64 {
     key.last_chunk().map_or(0, |last| u64::from_be_bytes(*last))
 }
 
-/// Returns the key of a node's own record, which nodes do not replicate.
+/// Returns the key of a node-local record, which is not replicated.
 pub(crate) fn local(name: &str) -> Vec<u8> {
     [b"l", name.as_bytes()].concat()
 }

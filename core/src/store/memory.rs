@@ -38,12 +38,12 @@ impl MemoryStore {
         MemoryStore::default()
     }
 
-    /// Loses power: drops every batch that was not flushed.
+    /// Simulates a power loss: drops every batch that was not flushed.
     pub fn crash(&mut self) {
         self.crash_keeping(0);
     }
 
-    /// Loses power after the first `batches` unflushed batches reached the disk.
+    /// Simulates a power loss after the first `batches` unflushed batches reached the disk.
     ///
     /// A real engine writes in the background, so any number of the oldest batches may survive.
     pub fn crash_keeping(&mut self, batches: usize) {

@@ -1,14 +1,14 @@
-//! A store over another one. It keeps changes in memory and leaves the store below untouched.
+//! A copy-on-write overlay, which buffers changes in memory and leaves the underlying store untouched.
 //!
-//! Tools use it to inspect a store as if it were opened, repaired and settled, without changing it.
+//! Tools use it to inspect a store as if it were opened, repaired and flushed, without changing it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
 use super::{Batch, Order, PowerLossRisk, Space, Store, StoreError, Visit, scan_around};
 
-/// Keeps changes in memory, and reads unchanged records from the store below. Its memory grows with the
-/// changes.
+/// A store that buffers changes in memory, and reads unchanged records from the underlying store. Its memory use grows
+/// with the changes.
 #[derive(Debug)]
 pub struct OverlayStore<S> {
     below: S,
@@ -21,7 +21,7 @@ impl<S: Store> OverlayStore<S> {
         Self { below, changes: BTreeMap::new() }
     }
 
-    /// Returns the unchanged store below.
+    /// Returns the unmodified underlying store.
     pub fn below(&self) -> &S {
         &self.below
     }

@@ -1,11 +1,10 @@
-//! Compaction: copies the live entries into a new generation and leaves the garbage behind.
+//! Online compaction: copies the live entries into a new generation to reclaim disk space.
 //!
-//! Sled reuses the room of replaced entries but gives little of it back to the disk. Compaction copies the
-//! entries part by part, in key order. The new generation may have another engine. Meanwhile the old
-//! generation serves all reads, writes and flushes. Changes of copied entries also go to the new one. After
-//! the last part, compaction flushes the new generation and replaces the format record, which then names it.
-//! At any interruption, that record names a generation with every acknowledged batch. The next start removes
-//! the other generation.
+//! Sled reuses the space of replaced entries but returns little of it to the file system. Compaction copies the entries
+//! in steps, in key order, possibly into another engine. Meanwhile the old generation serves all reads, writes and
+//! flushes, and changes to entries already copied are mirrored to the new one. After the last step, the new generation
+//! is flushed and the format record is atomically replaced to name it. At any interruption, that record names a
+//! generation with every acknowledged batch. The next start removes the other generation.
 
 use super::directory::Directory;
 use super::engine::{Change, StoreEngine};
@@ -15,10 +14,11 @@ use crate::store::{Order, StoreError};
 
 /// Bytes that one step copies and flushes, unless a single entry is larger. A step takes some milliseconds.
 const STEP_BYTES: usize = 256 << 10;
-/// Smallest value whose key sled gets in advance. Each such value costs a read of its own when its page is loaded.
+/// Minimum size of a value whose key is pre-inserted into sled. Each such value costs an extra read when its page is
+/// loaded.
 const RESERVED_BYTES_MIN: usize = 1 << 10;
 
-/// A generation that compaction is filling.
+/// A compaction in progress: the new generation and the copy position.
 #[derive(Debug)]
 pub(super) struct Rewrite {
     to: Generation,
@@ -43,7 +43,7 @@ impl Rewrite {
         self.to.live_bytes
     }
 
-    /// Applies the changes of already copied entries to the new generation.
+    /// Applies to the new generation those changes that affect entries already copied.
     pub(super) fn repeat(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
         let is_copied = |entry_key: &[u8]| entry_key < self.next.as_slice();
         let changes: Vec<Change> =
@@ -89,7 +89,7 @@ impl Rewrite {
             Some(Sizes { head_key: entry_key.clone(), before: 0, after })
         });
         let sizes: Vec<Sizes> = sizes.collect();
-        // Sled rewrites each page that it splits, and so each value twice, unless the keys are in place before.
+        // Pre-insert the keys: sled rewrites each page that it splits, and would otherwise write each value twice.
         if self.engine == StoreEngine::Sled {
             let large = part
                 .iter()

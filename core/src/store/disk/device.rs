@@ -1,8 +1,8 @@
-//! Ensures that a store reads from the device at its start, never from the system's cache.
+//! Ensures that a store reads from the device when it opens, never from the page cache.
 //!
-//! Linux reports a failed write once, to the files open at that time, and then marks the page as clean. A
-//! node that restarts after such a failure could read cached data that never reached the device. A store
-//! therefore syncs each of its files and drops their cached pages before it reads them.
+//! Linux reports a failed write once, to the files open at that time, and then marks the page as clean. A node that
+//! restarts after such a failure could read cached data that never reached the device. A store therefore fsyncs each of
+//! its files and drops their cached pages before it reads them.
 
 use std::fs::{self, File};
 use std::io;

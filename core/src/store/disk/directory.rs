@@ -1,9 +1,9 @@
-//! Ownership of a store's directory: the format record, the lock, and the refusal of foreign directories.
+//! A store's directory: its format record, its lock, and the rejection of directories that are not a store.
 //!
-//! | entry | owner |
+//! | entry | content |
 //! | --- | --- |
-//! | `format` | `driftless store format N` on its first line, `generation N` on its second; replaced as a whole |
-//! | `lock` | locked while a store is open; holds the process id of the last holder |
+//! | `format` | `driftless store format N` on its first line, `generation N` on its second; replaced atomically |
+//! | `lock` | locked while a store is open; contains the process id of the last holder |
 //! | `generation.N/acknowledged` | the acknowledgement mark |
 //! | `generation.N/journal` | the flushes that the engine does not have yet: `disk/journal.rs` |
 //! | `generation.N/db`, `conf`, `snap.*`, `blobs/` | sled, in format 2; `blobs/` stays empty |
@@ -32,18 +32,17 @@ pub(super) const FORMAT_FILE: &str = "format";
 const FORMAT_FILE_UNFINISHED: &str = "format.new";
 const FORMAT_PREFIX: &str = "driftless store format ";
 const FORMAT_BYTES_MAX: u64 = 128;
-/// Bytes that a generation takes on disk beside its records.
+/// Disk space that a generation needs in addition to its records.
 const NEW_BYTES: u64 = 4 << 20;
 const GENERATION_PREFIX: &str = "generation ";
 const GENERATION_DIR_PREFIX: &str = "generation.";
 const FIRST_GENERATION: u64 = 1;
-/// Files of format 1, which lie beside the format record. Names of sled's snapshots start with
-/// [`SNAPSHOT_PREFIX`].
+/// Files of format 1, which are next to the format record. Names of sled's snapshots start with [`SNAPSHOT_PREFIX`].
 const FORMER_FILES: [&str; 4] = [MARK_FILE, "db", "conf", "blobs"];
 const SNAPSHOT_PREFIX: &str = "snap.";
 pub(super) const LOCK_FILE: &str = "lock";
 const LOCK_BYTES_MAX: u64 = 32;
-/// Unit in which the system counts the room of a file, on every file system.
+/// Unit of `st_blocks`, on every file system.
 const BLOCK_BYTES: u64 = 512;
 
 /// A directory that this process has locked, with a store of a readable format.
@@ -56,9 +55,9 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Locks the directory. In an empty or absent one it creates a store that `engine` keeps.
+    /// Locks the directory, and creates a store with `engine` if it is empty or absent.
     ///
-    /// Changes nothing in a directory that is locked, foreign or of a newer format.
+    /// Changes nothing in a directory that is locked, not a store, or of a newer format.
     pub(super) fn claim(path: &Path, engine: StoreEngine) -> Result<Directory, StoreError> {
         fs::create_dir_all(path).map_err(io_error("creating the directory", path))?;
         check(path)?;
@@ -72,7 +71,7 @@ impl Directory {
         Ok(Directory { path: path.to_path_buf(), record, _lock: lock })
     }
 
-    /// Returns the engine that keeps the store.
+    /// Returns the store's engine, which follows from its format.
     pub(super) fn engine(&self) -> StoreEngine {
         if self.record.format == StoreEngine::Redb.format() { StoreEngine::Redb } else { StoreEngine::Sled }
     }
@@ -82,7 +81,7 @@ impl Directory {
         self.record.format < self.engine().format()
     }
 
-    /// Checks that the disk has room for a new generation of `bytes`, above the reserve.
+    /// Checks that the free disk space above the reserve suffices for a new generation of `bytes`.
     ///
     /// Succeeds if the system does not report the free space.
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), StoreError> {
@@ -108,9 +107,9 @@ impl Directory {
         generation_dir(&self.path, self.record.generation + 1)
     }
 
-    /// Makes the next generation, which `engine` keeps, the current one.
+    /// Makes the next generation, which uses `engine`, the current one by replacing the format record.
     ///
-    /// After a failure, only reopening the store tells which of the two is current.
+    /// After a failure, either generation may be current; only reopening the store shows which.
     pub(super) fn switch(&mut self, engine: StoreEngine) -> Result<(), StoreError> {
         let record = FormatRecord { format: engine.format(), generation: self.record.generation + 1 };
         record.write(&self.path)?;
@@ -146,7 +145,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Makes the names in the directory durable, and the directory's own name in its parent.
+    /// Fsyncs the directory and its parent.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         sync_dir(&self.path)?;
         match self.path.parent() {
@@ -181,7 +180,7 @@ impl FormatRecord {
         (format > 0).then_some(FormatRecord { format, generation })
     }
 
-    /// Replaces the record, whole or not at all. First it makes the name of the new generation durable.
+    /// Atomically replaces the format record, after making the new generation's directory entry durable.
     fn write(self, dir: &Path) -> Result<(), StoreError> {
         sync_dir(dir)?;
         let unfinished = dir.join(FORMAT_FILE_UNFINISHED);
@@ -292,7 +291,7 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
     Ok(file)
 }
 
-/// Creates a store. The format record comes last, so the generation that it names exists.
+/// Creates a store. The format record is written last, so the generation that it names exists.
 fn found(dir: &Path, engine: StoreEngine) -> Result<FormatRecord, StoreError> {
     let record = FormatRecord { format: engine.format(), generation: FIRST_GENERATION };
     Generation::found(&generation_dir(dir, record.generation))?;
@@ -301,13 +300,13 @@ fn found(dir: &Path, engine: StoreEngine) -> Result<FormatRecord, StoreError> {
     Ok(record)
 }
 
-/// Makes the path to a new store durable, because its caller may have just created any part of it.
+/// Fsyncs the ancestors of a new store's directory, because the caller may have just created any of them.
 fn sync_ancestors(dir: &Path) -> Result<(), StoreError> {
     let dir = dir.canonicalize().map_err(io_error("resolving the directory", dir))?;
     let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
     for ancestor in dir.ancestors().skip(1).take_while(|ancestor| device(ancestor) == device(&dir)) {
         match sync_dir(ancestor) {
-            // This process did not create a directory that it may not read.
+            // An unreadable directory cannot have been created by this process.
             Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => break,
             synced => synced?,
         }
@@ -315,7 +314,7 @@ fn sync_ancestors(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Returns the bytes that the files in a directory take, without their holes. An absent directory has 0.
+/// Returns the disk space allocated to the files in a directory, excluding holes. Returns 0 for an absent directory.
 fn dir_bytes(dir: &Path) -> io::Result<u64> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),

@@ -1,15 +1,14 @@
-//! The acknowledgement mark: a lower bound, kept outside the engine, of the durable flushes.
+//! The acknowledgement mark: a lower bound on the number of durable flushes, stored outside the engine.
 //!
-//! Sled silently opens a truncated file without the lost data. Redb opens an older state of a damaged file.
-//! The store therefore counts its flushes inside the engine, and this small file holds a count that was once
-//! durable. A store whose count is below the mark has lost acknowledged data.
+//! Sled silently opens a truncated file without the lost data, and redb opens an older state of a damaged file. The
+//! store therefore counts its flushes inside the engine, and this small file records a count that was once durable. A
+//! store whose count is below the mark has lost acknowledged data.
 //!
-//! The file has two slots, each on a page of its own. Each slot holds a count and its checksum. Writes
-//! alternate between the slots, and the highest valid slot counts. A torn write therefore damages only one
-//! slot.
+//! The file has two slots on separate pages, each with a count and its checksum. Writes alternate between them and the
+//! highest valid slot wins, so a torn write damages only one.
 //!
-//! The store writes the mark after the flush that it records. The mark can never be ahead of the disk. It can
-//! be behind: the operating system writes it within some 30 seconds, unless the store syncs it.
+//! The mark is written after the flush that it records, so it is never ahead of the disk. It can lag by about 30
+//! seconds of kernel writeback, unless the store fsyncs it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};

@@ -1,7 +1,7 @@
-//! The engines that keep the entries of a generation: sled and redb, behind one interface.
+//! The storage engines of a generation, sled and redb, behind one interface.
 //!
-//! Readers see applied changes at once, and a finished flush makes them durable. Neither engine guarantees that by
-//! itself, and both may panic on damaged files. The file of each engine adds the rest.
+//! Readers see applied changes at once, and a completed flush makes them durable. Neither engine guarantees that by
+//! itself, and both may panic on damaged files. Each engine's submodule adds what is missing.
 
 mod redb;
 mod sled;
@@ -25,10 +25,11 @@ pub use self::sled::BACKGROUND_MS;
 /// A change of one entry: its key and its new value. `None` removes the entry.
 pub(super) type Change = (Vec<u8>, Option<Vec<u8>>);
 
-/// An entry: its key and its value.
+/// A key-value pair in the engine.
 pub(super) type Entry = (Vec<u8>, Vec<u8>);
 
-/// Receives bytes that an engine would recover and that may hold a count, until it breaks.
+/// Visitor of the byte ranges that an engine would recover and that may contain the flush counter. It breaks to stop
+/// the inspection.
 pub(super) type VisitRecoverable<'a> = dyn FnMut(&[u8]) -> ControlFlow<()> + 'a;
 
 /// The damage that an engine's file shows before the engine opens it.
@@ -40,10 +41,10 @@ pub(super) struct Inspection {
     pub(super) unreadable: Vec<Range<u64>>,
 }
 
-/// The database that keeps a store's records in files.
+/// The embedded database that backs a disk store.
 ///
-/// Sled writes little, which suits edges on flash memory and programs that write in small pieces. Redb takes
-/// less disk space and memory, and is actively maintained.
+/// Sled writes little, which suits edges on flash memory and applications with many small writes. Redb needs less disk
+/// space and memory, and is actively maintained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StoreEngine {
@@ -66,10 +67,10 @@ impl StoreEngine {
         }
     }
 
-    /// Returns the format number of a store that this engine keeps.
+    /// Returns the on-disk format number of a store with this engine.
     ///
-    /// Sled keeps format 2, the format from before redb. An older release can therefore read it, and refuses
-    /// redb's format.
+    /// Sled uses format 2, which predates redb support. An older release can therefore read it, and rejects redb's
+    /// format.
     pub(super) fn format(self) -> u32 {
         match self {
             StoreEngine::Sled => 2,
@@ -92,9 +93,9 @@ impl fmt::Display for StoreEngine {
     }
 }
 
-/// The name belongs to no engine.
+/// Error for an engine name other than `sled` or `redb`.
 #[derive(Debug, thiserror::Error)]
-#[error("a store is kept by sled or by redb")]
+#[error("the store engine must be sled or redb")]
 pub struct UnknownEngine;
 
 impl FromStr for StoreEngine {
@@ -113,7 +114,8 @@ pub(super) enum Engine {
 }
 
 impl Engine {
-    /// Inspects an existing database without changing it, and shows `visit` where a count would be recovered from.
+    /// Inspects an existing database without changing it, and calls `visit` with the bytes from which the counter
+    /// `count_name` would be recovered.
     pub(super) fn inspect(
         engine: StoreEngine,
         dir: &Path,
@@ -124,7 +126,7 @@ impl Engine {
         match engine {
             StoreEngine::Sled => sled::inspect(dir, visit).map_err(io_error("inspecting the log", dir)),
             StoreEngine::Redb => {
-                // The count is all that there is to visit.
+                // For redb, the counter's value can be read directly.
                 let _ = visit(&Redb::recoverable_count(dir, options, count_name)?.unwrap_or_default());
                 Ok(Inspection::default())
             }
@@ -133,7 +135,7 @@ impl Engine {
 
     /// Opens the database in a directory, or creates an empty one.
     ///
-    /// Everything readable on return is on the device, except for names in the directory.
+    /// Everything readable on return is durable, except for the directory entries.
     pub(super) fn open(engine: StoreEngine, dir: &Path, options: &DiskOptions) -> Result<Engine, StoreError> {
         match engine {
             StoreEngine::Sled => Sled::open(dir, options).map(Engine::Sled),
@@ -149,7 +151,7 @@ impl Engine {
         }
     }
 
-    /// Returns the entries of a range. Callers may take them from either end.
+    /// Returns a double-ended iterator over the entries of a range.
     pub(super) fn entries(&self, range: Range<Vec<u8>>) -> Result<Entries<'_>, StoreError> {
         match self {
             Engine::Sled(sled) => Ok(Entries::Sled(sled.entries(range))),
@@ -157,7 +159,7 @@ impl Engine {
         }
     }
 
-    /// Returns whether a crash keeps all or nothing of one [`Engine::apply`].
+    /// Returns whether one [`OpenEngine::apply`] is atomic with respect to crashes.
     pub(super) fn is_atomic(&self) -> bool {
         matches!(self, Engine::Redb(_))
     }
@@ -170,7 +172,7 @@ impl Engine {
         }
     }
 
-    /// Applies changes and then their count. A count that survives a crash implies all of its changes.
+    /// Applies changes and then the counter entry `count`. If the counter survives a crash, so do all these changes.
     pub(super) fn apply(&mut self, changes: &[Change], count: &Entry) -> Result<(), StoreError> {
         match self {
             Engine::Sled(sled) => sled.apply(changes, count),
@@ -178,7 +180,7 @@ impl Engine {
         }
     }
 
-    /// Reads a count.
+    /// Reads a counter entry, such as the flush count.
     pub(super) fn count(&self, name: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         match self {
             Engine::Sled(sled) => sled.count(name),
@@ -204,7 +206,7 @@ impl Engine {
     }
 }
 
-/// Entries of a range.
+/// A double-ended iterator over a range of either engine.
 pub(super) enum Entries<'a> {
     Sled(sled::Entries<'a>),
     Redb(redb::Entries<'a>),

@@ -1,15 +1,15 @@
-//! What the file system below a store guarantees, and the attribute that makes writes to a file synchronous.
+//! Durability guarantees of the underlying file system, and the inode attribute that makes writes synchronous.
 //!
 //! On Linux, sled treats a write as durable after `sync_file_range`, which neither commits metadata nor flushes the
 //! device's cache. It then overwrites the segments that this write replaced. Sled opens its log itself, so `O_DSYNC`
-//! is out of reach. The inode attribute `FS_SYNC_FL` has the same effect, and the file's owner may set it.
+//! cannot be passed. The inode attribute `FS_SYNC_FL` has the same effect, and the file's owner may set it.
 //!
 //! On other systems sled calls `fsync` after each write, and needs no attribute.
 
 #[cfg(target_os = "linux")]
 pub(super) use self::linux::{is_volatile, make_synchronous};
 
-/// Returns false, because only Linux's file systems are known.
+/// Returns false, because volatile file systems are detected only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn is_volatile(_: &std::path::Path) -> bool {
     false

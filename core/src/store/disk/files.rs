@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::store::StoreError;
 
-/// Names the action and the path that an I/O failure belongs to.
+/// Returns a function that wraps an I/O error with the failed action and its path.
 pub(super) fn io_error(during: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     move |source| StoreError::Io { during, path: path.to_path_buf(), source }
 }

@@ -1,10 +1,10 @@
-//! One generation of a store, in a directory of its own: an engine, its journal and its acknowledgement mark.
+//! One generation of a store, in its own directory: an engine, its journal and its acknowledgement mark.
 //!
 //! A store has one generation, and a second one only during compaction: see `disk/compact.rs`.
 //!
-//! Changes go to the journal first. A *checkpoint* moves them into the engine once the journal is full. A crash during
-//! a checkpoint is harmless. The engine has either its old count, and the journal repeats what it may lack. Or it has
-//! the new count, which follows the journal's changes, and the journal no longer counts.
+//! Changes go to the write-ahead journal first. A *checkpoint* moves them into the engine once the journal is full. A
+//! crash during a checkpoint is harmless: either the engine has its old flush count and the journal is replayed, or it
+//! has the new count, which is written after the journal's changes and invalidates the journal.
 //!
 //! Redb applies a batch atomically, so changes that do not fit bypass the journal until the next flush. Sled gets its
 //! changes one by one, so each batch must be durable in the journal before sled sees any part of it.
@@ -25,7 +25,7 @@ use crate::store::{Order, PowerLossRisk, StoreError};
 /// Name of the record that counts flushes. Since format 2 it also holds the live bytes.
 const COUNT_NAME: &[u8] = b"flushes";
 const COUNT_BYTES: usize = 8;
-/// Bytes in the journal from which on a checkpoint happens without a flush. The limit bounds memory.
+/// Journal size that forces a checkpoint without waiting for a flush, to bound memory use.
 const UNFLUSHED_BYTES_MAX: usize = 1 << 20;
 const MARK_MISSING: &str = "its acknowledgement mark is missing or unreadable";
 
@@ -34,8 +34,7 @@ const MARK_MISSING: &str = "its acknowledgement mark is missing or unreadable";
 pub(super) struct Generation {
     engine: Engine,
     journal: Journal,
-    /// Bytes of all keys and values. A crash may leave the last batch uncounted. Compaction counts from the
-    /// start.
+    /// Total size of all keys and values. A crash may leave the last batch uncounted; compaction recomputes the total.
     pub(super) live_bytes: u64,
     /// Flushes since this generation was created. A count lost in a crash is not restored.
     flushes: u64,
@@ -45,7 +44,7 @@ pub(super) struct Generation {
     dir: PathBuf,
 }
 
-/// What a read-only inspection of a generation found.
+/// The result of a read-only inspection of a generation.
 #[derive(Debug)]
 pub(super) struct Findings {
     /// A description of the acknowledged data that the generation has lost, if any.
@@ -54,7 +53,7 @@ pub(super) struct Findings {
     pub(super) unreadable: Vec<Range<u64>>,
 }
 
-/// The place of the changes since the last flush.
+/// Where the changes since the last flush are buffered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unflushed {
     None,
@@ -119,7 +118,8 @@ impl Generation {
         let mut engine = Engine::open(engine, dir, options)?;
         sync_dir(dir)?;
         let counted = read_count(dir, &engine)?.unwrap_or_default();
-        // A killed process may have left this count in the kernel's cache. It has to outlast the records that it replaces.
+        // A killed process may have left this count only in the page cache. Make it durable before the journal records
+        // that it supersedes are overwritten.
         if mark.as_ref().is_some_and(|mark| mark.flushes() < counted.flushes) {
             engine.flush()?;
         }
@@ -164,16 +164,16 @@ impl Generation {
         if self.engine.is_atomic() && (is_in_engine || !self.journal.fits(changes)) {
             return self.fill(changes, sizes);
         }
-        assert!(!is_in_engine, "a filled generation is flushed before it takes batches");
+        assert!(!is_in_engine, "a generation must be flushed after `fill` before it accepts batches");
         self.journal.add(changes);
         self.unflushed = Unflushed::InJournal;
         self.count_bytes(sizes);
         if self.journal.bytes() >= UNFLUSHED_BYTES_MAX { self.flush() } else { Ok(()) }
     }
 
-    /// Applies changes to the engine directly. With sled, a crash may keep a part of them.
+    /// Applies changes directly to the engine, bypassing the journal. With sled, this is not crash-atomic.
     ///
-    /// That suits compaction, whose generation counts only once it is complete.
+    /// That suffices for compaction, whose generation is used only once it is complete.
     pub(super) fn fill(&mut self, changes: &[Change], sizes: &[Sizes]) -> Result<(), StoreError> {
         if self.unflushed != Unflushed::InEngine {
             self.hand_over()?;
@@ -188,9 +188,9 @@ impl Generation {
         }
     }
 
-    /// Gives the journal's changes to the engine, which also takes all further ones until the next flush.
+    /// Moves the journal's changes into the engine, which also receives all further changes until the next flush.
     fn hand_over(&mut self) -> Result<(), StoreError> {
-        // After a crash, the journal's older values would otherwise replace a part of these changes.
+        // Sync the journal first, or after a crash its older values would overwrite some of these changes.
         if self.unflushed == Unflushed::InJournal {
             self.sync_unflushed()?;
         }
@@ -200,7 +200,7 @@ impl Generation {
         if self.journal.records() == 0 { Ok(()) } else { self.apply_to_engine(&changes) }
     }
 
-    /// Applies changes, and the count that the next flush will have.
+    /// Applies changes to the engine, together with the flush count that the next flush will reach.
     fn apply_to_engine(&mut self, changes: &[Change]) -> Result<(), StoreError> {
         let count = [(self.flushes + 1).to_be_bytes(), self.live_bytes.to_be_bytes()].concat();
         self.engine.apply(changes, &(COUNT_NAME.to_vec(), record::encode(COUNT_NAME, &count).0))
@@ -218,7 +218,7 @@ impl Generation {
         self.sync_unflushed()
     }
 
-    /// Makes the changes since the last flush durable where they are, and raises the mark.
+    /// Fsyncs the journal or the engine, whichever has the unflushed changes, and raises the mark.
     fn sync_unflushed(&mut self) -> Result<(), StoreError> {
         match self.unflushed {
             Unflushed::None => return Ok(()),
@@ -232,11 +232,11 @@ impl Generation {
         self.unflushed = Unflushed::None;
         let written = self.mark.write(self.flushes);
         written.map_err(|error| io_error("writing the mark", &self.dir.join(MARK_FILE))(error))?;
-        // The first release knows no journal. A mark beyond the engine's count makes it refuse the store.
+        // The first release does not read journals. A durable mark above the engine's count makes it reject the store.
         if self.journal.records() == 1 { self.sync_mark() } else { Ok(()) }
     }
 
-    /// Makes everything durable in the engine, and the mark too. Each release then reads the generation.
+    /// Checkpoints the journal and fsyncs the mark, so that releases without journal support can read the generation.
     pub(super) fn close(&mut self) -> Result<(), StoreError> {
         self.flush()?;
         if self.journal.records() > 0 {
@@ -271,10 +271,10 @@ impl Generation {
     }
 }
 
-/// The entries of a range: those of the engine, with the journal's changes.
+/// A merging iterator over a range: the engine's entries, overlaid with the journal's changes.
 pub(super) struct Entries<'a> {
     stored: engine::Entries<'a>,
-    /// An entry of the engine that follows a changed one.
+    /// Lookahead: an engine entry that was read but sorts after the next journal change.
     next_stored: Option<Entry>,
     changed: Changed<'a>,
     order: Order,
@@ -327,7 +327,7 @@ fn read_count(dir: &Path, engine: &Engine) -> Result<Option<Count>, StoreError> 
     }
 }
 
-/// Returns the flushes of each record of the count that lies somewhere in `bytes`. Its checksum identifies it.
+/// Scans `bytes` for flush counter records, identified by their checksum, and returns their flush counts.
 fn counts_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
     // Format 1 stores one number, and later formats store two.
     let heads = [1, 2]
@@ -342,8 +342,8 @@ fn counts_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Compares the flushes of engine and journal with the mark. Returns the mark and the count to continue
-/// from.
+/// Checks the flush count of engine and journal against the mark, and fails on a loss unless `accept_loss` is set.
+/// Returns the mark and the count to continue from.
 fn settle_mark(
     dir: &Path,
     mark: Option<Mark>,

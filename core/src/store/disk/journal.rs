@@ -1,15 +1,15 @@
-//! The journal: a small file in front of the engine, in which a flush costs one write and one sync.
+//! The write-ahead journal: a small file in front of the engine, in which a flush costs one write and one fsync.
 //!
 //! An engine's flush costs several times as much. Sled wakes seven threads and waits for the device twice. Its file
-//! also grows, so the file system syncs its own journal. This file keeps its size and its blocks.
+//! also grows, which forces a file system journal commit. This file is preallocated, so it does not.
 //!
-//! The journal holds the changes since the engine's last flush, in the file and in memory. Once it is full, the
-//! generation hands them to the engine, and the journal starts over. With sled the last record may run past the end
-//! of the file, because the journal is also what makes a batch atomic.
+//! The journal stores the changes since the engine's last flush, in the file and in memory. Once it is full, the
+//! generation checkpoints them into the engine, and the journal restarts. With sled the last record may extend the
+//! file, because the journal is also what makes a batch atomic.
 //!
-//! Each flush appends a record: checksum, length, live bytes of the store, changes. A checksum also covers the one
-//! before it, and the first covers the engine's count of flushes. So records of earlier rounds never count, and a torn
-//! record ends the journal. The acknowledgement mark tells a torn record from a lost one.
+//! Each flush appends a record: checksum, length, live bytes of the store, changes. Each checksum also covers the
+//! previous one, and the first covers the engine's flush count. Stale records from before a checkpoint are therefore
+//! invalid, and a torn record ends the journal. The acknowledgement mark distinguishes a torn record from a lost one.
 
 use std::collections::{BTreeMap, btree_map};
 use std::fs::{File, OpenOptions};
@@ -25,14 +25,14 @@ use crate::store::{BATCH_KEYS_MAX, StoreError};
 
 /// Name of the file in the generation's directory.
 pub(super) const JOURNAL_FILE: &str = "journal";
-/// Size of the file. Some 200 commits of one event fit.
+/// Preallocated size of the file, enough for about 200 single-event commits.
 pub(super) const JOURNAL_BYTES: usize = 64 << 10;
-/// Largest size that the file keeps after a large record. Overwriting is cheaper than growing again.
+/// Maximum size that the file retains after a large record. Overwriting is cheaper than growing again.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 const PAGE_BYTES: usize = 4 << 10;
 const CHECKSUM_BYTES: usize = 16;
-/// Bytes of a record beside its changes: checksum, length, live bytes.
+/// Size of a record's header: checksum, length, live bytes.
 const HEADER_BYTES: usize = CHECKSUM_BYTES + 4 + 8;
 
 type Checksum = [u8; CHECKSUM_BYTES];
@@ -40,7 +40,7 @@ type Checksum = [u8; CHECKSUM_BYTES];
 /// Changed entries in the order of their keys. `None` is a removal.
 pub(super) type Changed<'a> = btree_map::Range<'a, Vec<u8>, Option<Vec<u8>>>;
 
-/// The changes that the engine does not have yet.
+/// The write-ahead journal: the changes that the engine does not have yet.
 #[derive(Debug)]
 pub(super) struct Journal {
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -50,15 +50,16 @@ pub(super) struct Journal {
     records: u64,
     written_bytes: usize,
     last: Checksum,
-    /// The file, from the first record of this run on. A store that is only read gets none.
+    /// The file, opened at the first write. A store that is only read never opens it for writing.
     file: Option<File>,
-    /// Length of the file, as far as records have reached.
+    /// Length of the file, including growth by large records.
     file_bytes: usize,
     dir: PathBuf,
 }
 
 impl Journal {
-    /// Reads the records that follow a flush of the engine. Also returns the live bytes as of the last one.
+    /// Replays the records written since the engine reached the flush count `flushes`. Also returns the store's live
+    /// bytes as of the last record.
     pub(super) fn open(dir: &Path, flushes: u64) -> Result<(Self, Option<u64>), StoreError> {
         let path = dir.join(JOURNAL_FILE);
         let mut bytes = Vec::new();
@@ -92,7 +93,7 @@ impl Journal {
         self.records
     }
 
-    /// Returns the change of an entry, if there is one.
+    /// Returns the journalled value of an entry: `None` if it is unchanged, and `Some(None)` if it was removed.
     pub(super) fn get(&self, entry: &[u8]) -> Option<&Option<Vec<u8>>> {
         self.changes.get(entry)
     }
@@ -115,7 +116,7 @@ impl Journal {
             && self.changes.len() + changes.len() <= BATCH_KEYS_MAX
     }
 
-    /// Takes changes for the next record.
+    /// Buffers changes for the next record.
     pub(super) fn add(&mut self, changes: &[Change]) {
         for (entry, value) in changes {
             self.unwritten.blob(entry);
@@ -145,15 +146,16 @@ impl Journal {
         Ok(())
     }
 
-    /// Gives up all changes, for the engine. The file keeps them until the first record after [`Journal::restart`].
+    /// Removes and returns all changes, for a checkpoint. They stay in the file until the first record after
+    /// [`Journal::restart`].
     pub(super) fn take(&mut self) -> Vec<Change> {
-        assert!(self.unwritten.bytes.is_empty(), "the file has every change that the engine gets");
+        assert!(self.unwritten.bytes.is_empty(), "changes must be written to the journal before the engine gets them");
         std::mem::take(&mut self.changes).into_iter().collect()
     }
 
-    /// Starts over after a flush of the engine.
+    /// Resets the journal after the engine has been flushed with the count `flushes`.
     pub(super) fn restart(&mut self, flushes: u64) -> Result<(), StoreError> {
-        assert!(self.changes.is_empty(), "the engine has every change");
+        assert!(self.changes.is_empty(), "the journal must be drained before it restarts");
         if self.file_bytes > KEPT_BYTES_MAX {
             let path = self.dir.join(JOURNAL_FILE);
             let file = OpenOptions::new().write(true).open(&path);
@@ -172,7 +174,7 @@ impl Journal {
     }
 }
 
-/// One flush, as the file has it.
+/// A decoded journal record, which holds the changes of one flush.
 struct Record {
     checksum: Checksum,
     bytes: usize,
@@ -181,7 +183,7 @@ struct Record {
 }
 
 impl Record {
-    /// Reads the record at the start of `bytes`, if it is whole and follows the checksum `before`.
+    /// Decodes the record at the start of `bytes`, if it is complete and its checksum chains to `before`.
     fn read(bytes: &[u8], before: &Checksum) -> Option<Self> {
         let (stored, checked) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
         let (length, rest) = checked.split_first_chunk()?;
@@ -208,13 +210,14 @@ fn decode(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
     Ok(changes)
 }
 
-/// Opens the file, and gives it all its blocks. A sync then has nothing to tell the file system.
+/// Opens the file and preallocates its blocks, so that later fsyncs need no metadata update.
 fn allocate(dir: &Path) -> Result<File, StoreError> {
     let path = dir.join(JOURNAL_FILE);
     let open = || {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
         let mut length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-        // Linux would cache one large write as a unit, and count all of it as written with each record.
+        // Write page by page: Linux would cache one large write as a unit, and count all of it as written for each
+        // record.
         while length < JOURNAL_BYTES {
             let zeros = &[0; PAGE_BYTES][length % PAGE_BYTES..];
             file.write_all_at(zeros, length as u64)?;

@@ -1,15 +1,15 @@
-//! Migration of stores to another format or engine. The old store stays as a backup.
+//! Migration of a store to another format or engine. The old store is retained as a backup.
 //!
-//! Migration copies the entries into a new generation. It links the old files into `before-format-N`, where N
-//! is the new format. At last, the format record names the new generation. An interruption before that step
-//! leaves the store unchanged. A store of an older format then migrates at its next start. A format that
-//! changes records must change them in [`migrate`], between the two generations.
+//! Migration copies the entries into a new generation, and hard-links the old files into `before-format-N`, where N is
+//! the new format. Finally it switches the format record to the new generation. An interruption before that step leaves
+//! the store unchanged; a store of an older format then migrates at its next start. A format that changes records must
+//! convert them in [`migrate`], between the two generations.
 //!
 //! | format | layout |
 //! | --- | --- |
-//! | 1 | sled's files and the mark lie beside the format record; the count of flushes lies among the records |
-//! | 2 | generations, kept by sled |
-//! | 3 | generations, kept by redb |
+//! | 1 | sled's files and the mark are next to the format record; the flush count is among the records |
+//! | 2 | generations, with sled |
+//! | 3 | generations, with redb |
 
 use std::fs::{self, DirEntry, File};
 use std::io;
@@ -47,10 +47,10 @@ pub(super) fn migrate(
     Ok(backup)
 }
 
-/// Links the files of a store into a backup directory, and replaces an earlier backup of that name.
+/// Hard-links the files of a store into a backup directory, replacing an earlier backup of that name.
 ///
-/// A release that reads the old format accepts that directory as a store. Links take no room, because no
-/// store writes to the old files after the migration. File systems without links get copies.
+/// A release that reads the old format accepts that directory as a store. Links are safe and take no space, because the
+/// old files are never written after the migration. File systems without hard links get copies.
 fn back_up(directory: &Directory, to: StoreEngine) -> Result<PathBuf, StoreError> {
     let dir = &directory.path;
     let unfinished = dir.join(BACKUP_UNFINISHED);

@@ -14,13 +14,12 @@
 
 use crate::store::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// Most bytes of key and value in one entry. Sled needs this limit, and redb works with it.
+/// Maximum combined size of key and value in one engine entry. Only sled needs the limit, but redb uses it too.
 ///
-/// Sled moves a page above 131,052 bytes, a quarter of its 512 KiB segments, to a file of its own. A page
-/// holds up to 17 entries before sled splits it. Merging sparse neighbours adds a few more. With entries of
-/// 7,680 bytes, puts and deletes in random order filled `blobs/`. At the present size, 25 entries stay in the
-/// log. Hundreds of keys above 480 bytes can still produce index pages that are too large. A flush syncs
-/// those as well, at the cost of one file each.
+/// Sled moves a page above 131,052 bytes, a quarter of its 512 KiB segments, to a separate file. A page holds up to 17
+/// entries before sled splits it, and merging sparse neighbours adds a few more. With entries of 7,680 bytes, puts and
+/// deletes in random order fill `blobs/`. At this size, 25 entries stay in the log. Hundreds of keys above 480 bytes
+/// can still produce oversized index pages. A flush syncs those as well, at the cost of one file each.
 pub(super) const ENTRY_BYTES_MAX: usize = 5_120;
 
 /// First byte of the key of the flush count in format 1. No other key begins with it.
@@ -37,7 +36,7 @@ const DIGEST_BYTES: usize = 32;
 /// Bytes of the key's digest in the keys of its pieces. The length ensures that no two records share pieces.
 const PIECE_DIGEST_BYTES: usize = 16;
 
-/// Most bytes of a record's key at the start of the keys of its pieces.
+/// Maximum length of the record key's prefix in a piece's key.
 const PIECE_START_BYTES_MAX: usize = 200;
 
 /// Bytes of a value in each piece except the last. Part of the store format.
@@ -46,7 +45,7 @@ const PIECE_BYTES: usize = ENTRY_BYTES_MAX - 1 - PIECE_START_BYTES_MAX - PIECE_D
 /// Bytes of a head before its payload.
 pub(super) const HEAD_PREFIX_BYTES: usize = CHECKSUM_BYTES + 1;
 
-/// The contents of a head.
+/// The decoded head of a record: its value, or the description of a split value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Head<'a> {
     /// The value itself.
@@ -140,7 +139,7 @@ fn encode_head(key: &[u8], kind: u8, payload: &[u8]) -> Vec<u8> {
     head
 }
 
-/// Includes the key, so that a value under the wrong key fails its check.
+/// Computes a head's checksum. It covers the key, so that a value under the wrong key is detected.
 fn checksum(key: &[u8], kind: u8, payload: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(key.len() as u32).to_be_bytes()).update(key).update(&[kind]).update(payload);

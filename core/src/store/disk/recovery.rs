@@ -28,7 +28,7 @@ use crate::store::StoreError;
 
 pub(super) const BACKUP_PREFIX: &str = "before-recovery-";
 const BACKUP_UNFINISHED: &str = "before-recovery-new";
-/// Number of backups from which on further ones hold only the unreadable segments.
+/// Maximum number of full backups. Further backups contain only the unreadable segments.
 const FULL_BACKUPS_MAX: usize = 3;
 
 /// Opens the generation that the format record names, and then removes all others.
@@ -73,7 +73,8 @@ fn open_damaged(
         Ok(generation) => {
             tracing::warn!(
                 backup = %backup.path.display(),
-                "parts of the store were unreadable, after a power loss or through damage; the backup keeps them"
+                "parts of the store were unreadable because of a power loss or damage; they are preserved \
+                 in the backup"
             );
             Ok(generation)
         }
@@ -89,7 +90,7 @@ fn open_damaged(
     }
 }
 
-/// Undoes what the engine did to the current generation, and then removes the backup.
+/// Rolls the current generation back to a backup, and then removes the backup.
 fn restore(directory: &Directory, backup: &Path) -> io::Result<()> {
     let (dir, saved) = (directory.files(), generation_in(directory, backup)?);
     for entry in fs::read_dir(&dir)? {
@@ -169,7 +170,7 @@ fn copy_store(directory: &Directory, to: &Path, only: Option<&[Range<u64>]>) -> 
     [generation.as_path(), to].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())
 }
 
-/// Returns the place of the current generation in a backup.
+/// Returns the path of the current generation within a backup.
 fn generation_in(directory: &Directory, backup: &Path) -> io::Result<PathBuf> {
     Ok(backup.join(directory.files().strip_prefix(&directory.path).map_err(io::Error::other)?))
 }

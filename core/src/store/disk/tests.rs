@@ -159,7 +159,7 @@ fn a_database_that_was_made_by_half_is_made_again() {
     assert!(!held(dir.path()).join("records.redb.new").exists());
 }
 
-/// A crash leaves the mark behind the flushes. The store has lost nothing.
+/// After a crash the mark lags behind the flush count, which is not a loss.
 #[test]
 fn a_store_that_was_never_closed_opens_again() {
     with_each(|engine| {
@@ -207,7 +207,7 @@ fn with_each(test: impl Fn(StoreEngine)) {
     }
 }
 
-/// Opens a store with the engine that already keeps it.
+/// Opens a store with the engine that it already uses.
 fn open(dir: &Path) -> Result<DiskStore, StoreError> {
     DiskStore::open(dir, DiskOptions::default())
 }

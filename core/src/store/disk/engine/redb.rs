@@ -1,11 +1,10 @@
-//! Redb: a tree in one file, whose pages never change in place.
+//! The redb engine: a copy-on-write B-tree in one file.
 //!
-//! Each batch is a commit that redb keeps in memory, where readers see it. A flush is an empty commit. It
-//! makes all earlier commits durable with one `fdatasync`. A page that several batches changed is written
-//! only once.
+//! Each batch is a non-durable commit, which readers see at once. A flush is an empty durable commit, which persists
+//! all earlier ones with one `fdatasync`. A page that several batches changed is written only once.
 //!
-//! After a kill, redb reads the whole file once and undoes any commit that did not fully reach the device.
-//! Redb trusts a file that was closed. Our checksums find damage in it when a store reads the record.
+//! After a crash, redb reads the whole file once and rolls back any commit that did not fully reach the device. It
+//! trusts a cleanly closed file; our checksums detect damage there when a record is read.
 
 mod dry_run;
 
@@ -42,8 +41,8 @@ type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 /// An open redb database.
 pub(in super::super) struct Redb {
-    /// The records as the last change left them. `None` during a change, because redb cannot reuse pages with
-    /// a reader.
+    /// Read snapshot of the records after the last change. `None` during a change, because redb cannot reuse pages
+    /// while a reader is open.
     records: Option<Table>,
     /// Bytes of the changes since the last durable commit.
     unflushed_bytes: usize,
@@ -64,7 +63,7 @@ impl Redb {
         Ok(redb)
     }
 
-    /// Returns the count that [`Redb::open`] would find, and leaves the file unchanged.
+    /// Returns the counter that [`Redb::open`] would find, without changing the file.
     ///
     /// Redb falls back to an older commit if the newest is damaged, and then overwrites the newer pages.
     pub(super) fn recoverable_count(
@@ -142,7 +141,7 @@ impl Redb {
     }
 
     fn records(&self) -> &Table {
-        self.records.as_ref().expect("a store whose write failed is not read")
+        self.records.as_ref().expect("the store is poisoned after a failed write")
     }
 
     fn db(&self) -> &Database {
@@ -181,7 +180,7 @@ impl Drop for Redb {
         self.records = None;
         let Some(db) = self.db.take() else { return };
         if let Err(error) = guarded(&self.dir, "closing", None, || db.close().map_err(redb::Error::from)) {
-            tracing::warn!(%error, "the next start reads the whole store");
+            tracing::warn!(%error, "cannot close redb cleanly; the next start reads the whole store");
         }
     }
 }
@@ -192,7 +191,7 @@ impl fmt::Debug for Redb {
     }
 }
 
-/// Entries of a range.
+/// A double-ended iterator over a range of redb's records.
 pub(in super::super) struct Entries<'a> {
     iter: OwnedRange<&'static [u8], &'static [u8]>,
     dir: &'a Path,

@@ -1,20 +1,20 @@
-//! Sled, with three guarantees that it lacks: durable writes, no deadlock, and a bounded time to close.
+//! The sled engine, with three guarantees that sled lacks: durable writes, no deadlock, and a bounded time to close.
 //!
 //! **Durability.** Sled reuses segments as soon as it has written their replacements, so each write must be durable
-//! when it returns. The log therefore has the sync attribute (`disk/file_system.rs`). A flush also syncs the log
+//! when it returns. The log therefore has the sync attribute (`disk/file_system.rs`). A flush also fsyncs the log
 //! through our own handle, for file systems without the attribute.
 //!
-//! **Deadlock.** All databases of a process share a pool of seven threads, which may fail to grow. Each full segment
-//! is a task in that pool, and ends by taking its database's segment lock. A writer that needs a new segment holds
-//! that lock while it waits for a truncation, which is a task in the same pool. Seven unwritten segments can thus
-//! block the process for good. Three rules keep the pool from filling:
+//! **Deadlock.** All databases of a process share a pool of seven threads, which may fail to grow. Each full segment is
+//! a task in that pool, and ends by taking its database's segment lock. A writer that needs a new segment holds that
+//! lock while it waits for a truncation, which is a task in the same pool. Seven unwritten segments can thus block the
+//! process forever. Three rules keep the pool from filling:
 //!
 //! - Sled gets one entry at a time, and must write a full segment before it gets the next. An entry rewrites a few
 //!   pages of at most a quarter segment each. This rules out sled's batches, which cannot be flushed halfway, so the
 //!   journal provides atomicity (`disk/generation.rs`).
-//! - Only one database of the process takes an entry at a time.
-//! - Sled's background thread is off, because it moves any number of pages without waiting. Sled still collects
-//!   garbage as it writes, and compaction does the rest.
+//! - Only one database of the process writes an entry at a time.
+//! - Sled's background thread is off, because it moves any number of pages without waiting. Sled still collects garbage
+//!   as it writes, and compaction does the rest.
 
 mod files;
 mod log;
@@ -42,13 +42,13 @@ pub(super) use self::log::inspect;
 /// Sled's log. It holds all data as long as `blobs/` stays empty.
 pub(super) const LOG_FILE: &str = "db";
 
-/// Tree for the count, which changes with every flush.
+/// Name of the separate tree for the flush counter, which changes with every flush.
 ///
-/// Sled rewrites a page, with all its entries, after ten changes of it. Among the records, the count caused a
-/// fifth of all bytes that an edge wrote.
+/// Sled rewrites a page, with all its entries, after ten changes to it. Stored among the records, the counter accounts
+/// for a fifth of all bytes that an edge writes.
 const COUNTS_TREE: &[u8] = b"counts";
 
-/// Held while a database takes an entry. It is global because sled's thread pool is.
+/// Serialises writes across all sled databases. It is global because sled's thread pool is.
 static WRITER: Mutex<()> = Mutex::new(());
 
 /// Reads between two checks for a full segment. A read writes if it comes across a sparse page, which sled merges.
@@ -63,7 +63,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(in super::super) struct Sled {
     /// `None` only after [`Drop`] has taken it.
     db: Option<sled::Db>,
-    /// The tree of counts, from the first change on. Opening it creates it, and format 1 has none.
+    /// The tree of counters, opened at the first change. Opening it creates it, and format 1 has none.
     counts: Option<sled::Tree>,
     log: File,
     /// The directory of the files that sled moves out of its log.
@@ -76,8 +76,8 @@ pub(in super::super) struct Sled {
 
 /// Opens sled in a directory that this process has locked.
 ///
-/// Another holder of sled's own lock is about to release it. One example is a child process that started
-/// while this process closed the store. The function therefore waits up to [`LOCK_WAIT_MAX`] and tries again.
+/// Any other holder of sled's own lock is about to release it, such as a child process spawned while this process
+/// closed the store. The function therefore waits up to [`LOCK_WAIT_MAX`] and retries once.
 fn open_locked(dir: &Path, config: &sled::Config) -> Result<sled::Db, StoreError> {
     let open = || guarded(dir, "opening", None, || config.open());
     match open() {
@@ -141,7 +141,7 @@ impl Sled {
             Some(counts) => counts.clone(),
             None => self.write(|| self.db().open_tree(COUNTS_TREE))?,
         };
-        // Sled recovers a prefix of its log, so a log that lacks a change also lacks the count.
+        // Sled recovers a prefix of its log, so a log that lacks a change also lacks the counter.
         self.write(|| counts.insert(name, count.as_slice()))?;
         self.counts = Some(counts);
         Ok(())
@@ -173,7 +173,7 @@ impl Sled {
         log.iter_from(log.stable_offset() + 1).segments.len()
     }
 
-    /// Reads a count. Format 1 keeps counts among the records.
+    /// Reads a counter entry. Format 1 stores counters among the records.
     pub(super) fn count(&self, name: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         guarded(&self.dir, "reading a count", None, || {
             let count = if self.db().tree_names().iter().any(|tree| tree == COUNTS_TREE) {
@@ -200,9 +200,9 @@ impl Sled {
         !self.blobs.all(|entry| entry.is_ok_and(|entry| [c".", c".."].contains(&entry.file_name())))
     }
 
-    /// Syncs the files that sled moved out of its log.
+    /// Fsyncs the files that sled moved out of its log.
     ///
-    /// Entries are too small for sled to do that, but an acknowledgement must not depend on it.
+    /// Entries are normally too small for sled to do that, but durability must not depend on it.
     fn sync_blobs(&self) -> Result<(), StoreError> {
         let dir = self.dir.join(BLOBS_DIR);
         let failed = |source| io_error("syncing", &dir)(source);
@@ -240,10 +240,9 @@ fn create_synchronous(dir: &Path) -> io::Result<(File, Dir, Option<String>)> {
     Ok((log, Dir::new(blobs)?, unsynchronous))
 }
 
-/// Closes sled on a thread of its own, and waits for a bounded time.
+/// Closes sled on a separate thread, with a timeout.
 ///
-/// Sled waits for its last write, without end if damage made a thread of its pool panic. It panics if its last
-/// sync fails.
+/// Sled waits for its last write, forever if damage made a thread of its pool panic. It panics if its last fsync fails.
 impl Drop for Sled {
     fn drop(&mut self) {
         let db = (self.counts.take(), self.db.take());
@@ -254,12 +253,12 @@ impl Drop for Sled {
             drop(db);
         });
         if wait.recv_timeout(CLOSE_WAIT_MAX) == Err(RecvTimeoutError::Timeout) {
-            tracing::error!(dir = %self.dir.display(), "sled does not close; left until the process ends");
+            tracing::error!(dir = %self.dir.display(), "timed out closing sled; it stays open until the process exits");
         }
     }
 }
 
-/// Entries of a range.
+/// A double-ended iterator over a range of sled's records.
 pub(in super::super) struct Entries<'a> {
     iter: sled::Iter,
     sled: &'a Sled,
@@ -288,11 +287,11 @@ impl From<sled::Error> for Failure {
     }
 }
 
-/// Segment size of sled's log. Sled's default keeps pages of up to a quarter of it in the log.
+/// Segment size of sled's log. By default, sled stores pages of up to a quarter of it inline in the log.
 ///
-/// Sled refuses another size for an existing store, so a change of this constant needs a new store format.
-/// With 1 MiB, filling a store takes twice the memory. Half the present size would save a site one of its
-/// four MiB. It would also halve the size of runs, and filling a hub's store would take a seventh longer.
+/// Sled rejects another size for an existing store, so changing this constant needs a new store format. With 1 MiB,
+/// filling a store takes twice the memory. Half the present size would save a site one of its four MiB, but would halve
+/// the size of the event log's segments and make filling a hub's store a seventh slower.
 const SEGMENT_BYTES: usize = 512 << 10;
 
 /// The default of [`DiskOptions::background_ms`], which has no effect.

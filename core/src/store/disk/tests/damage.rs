@@ -1,4 +1,4 @@
-//! A store finds and names damage and loss. Only operations that need the damaged data fail.
+//! A store detects and reports damage and loss. Only operations that need the damaged data fail.
 
 use super::*;
 
@@ -33,7 +33,7 @@ fn a_missing_file_is_noticed_and_not_replaced() {
     });
 }
 
-/// The engine's files are from an earlier day. Only the mark knows the later flushes.
+/// The engine's files are restored from an older copy. Only the mark records the later flushes.
 #[test]
 fn lost_flushes_are_noticed_and_accepted_once() {
     with_each(|engine| {
@@ -113,8 +113,7 @@ fn damage_below_an_open_store_does_not_poison_it() {
 
 /// Opens stores with single flipped bits. Sled's stores are tested with and without the snapshot file.
 ///
-/// The test checks that every value read is correct. It does not judge records that the engine itself lost,
-/// which read as absent.
+/// Every value read must be correct. Records that the engine itself lost read as absent, and are not checked.
 #[test]
 fn flipped_bits_never_read_as_wrong_values() {
     with_each(|engine| {

@@ -4,8 +4,7 @@ use std::io::Read as _;
 
 use super::*;
 
-/// A page whose write failed looks sound in the system's cache. Only a new read from the device shows the
-/// truth.
+/// A page whose write failed looks intact in the page cache. Only a fresh read from the device reveals the failure.
 #[test]
 fn no_cached_page_is_believed_when_a_store_is_opened() {
     with_each(|engine| {
@@ -31,9 +30,9 @@ fn no_cached_page_is_believed_when_a_store_is_opened() {
     });
 }
 
-/// Returns whether the system reads the start of a file without the device.
+/// Returns whether the start of a file is served from the page cache.
 ///
-/// A read that refuses to wait does not tell: the system begins to fetch the page, and may have it in time.
+/// A non-blocking read cannot show this: the kernel starts to fetch the page, and may have it in time.
 fn is_cached(path: &Path) -> bool {
     let mut file = File::open(path).unwrap();
     let before = bytes_from_devices();

@@ -1,4 +1,4 @@
-//! The journal hides nothing of the engine, loses nothing in a crash, and is needless once the store has closed.
+//! The journal is transparent to reads, loses nothing in a crash, and is not needed once the store has closed.
 
 use super::super::generation::Generation;
 use super::super::journal::{JOURNAL_BYTES, JOURNAL_FILE};

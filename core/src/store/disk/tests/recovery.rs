@@ -77,7 +77,7 @@ fn a_killed_store_with_a_damaged_last_write_is_refused_and_can_be_repaired() {
     });
 }
 
-/// A disk without room for a copy gets the same kind of backup.
+/// A disk without space for a full copy gets the same kind of backup.
 #[test]
 fn beyond_three_backups_only_the_unreadable_segment_is_kept() {
     let dir = filled_store(StoreEngine::Sled, RECORDS);

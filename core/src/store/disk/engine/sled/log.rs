@@ -118,7 +118,7 @@ impl<'a> Log<'a> {
         Ok(log)
     }
 
-    /// Visits the messages from the start of a segment up to the first gap, and returns the LSN of that.
+    /// Visits the messages from the segment at LSN `start` up to the first gap, and returns the gap's LSN.
     fn contiguous_end(&self, start: u64, visit: &mut dyn FnMut(&Message<'_>)) -> io::Result<u64> {
         let mut end = start;
         // No segment begins at the end of an incomplete one.
