@@ -1,20 +1,20 @@
-//! The log: every record of every scope, in the order in which this replica received them.
+//! The event log: every record of every scope, in the order in which this replica received them.
 //!
-//! A commit writes a few keys of one *tail* under the replica's own position, whatever scopes it touches. A
-//! flush therefore costs one record. Later, the replica *settles* a scope's part of the tail. It appends that
-//! part to the scope's *runs*: records of at most [`RUN_BYTES_MAX`] bytes, keyed by scope and position. Sync
-//! and history read one scope in log order, from its runs and the tail. The log has no index by event id. A
-//! replica finds an event by its place in a chain, walking backwards.
+//! Each commit appends to a *shared log* that holds the entries of all scopes, so it costs about one store record and
+//! one fsync, however many scopes it touches. Later, the replica flushes a scope's entries from the shared log to that
+//! scope's *segments*: store records of at most [`SEGMENT_BYTES_MAX`] bytes, keyed by scope and position. Replication
+//! and history read one scope in log order, first from its segments and then from the shared log. There is no index by
+//! event id: a replica finds an event by chain and sequence number, scanning backwards.
 //!
-//! Positions grow by one per event and have a meaning only in this replica. The order of a scope's log is a
-//! causal order, so a replica can send it unchanged.
+//! Positions increase by one per event and are local to this replica. A scope's log is in causal order, so it can be
+//! sent to peers as it is.
 //!
-//! The key of a tail record is `t <last position>`. The key of a run is `r <scope> 0 <last position>`. Values
-//! are entries, each `first position, places in the chain, record`. Every place has its own position. A tail
-//! record begins with the last position of the record before it, or 0. This link reveals a lost record.
+//! The key of a shared log record is `t <last position>`, and that of a segment is `r <scope> 0 <last position>`.
+//! Values are sequences of entries, each `first position, number of positions, record`. A shared log record starts with
+//! the last position of the previous record, or 0, so that a lost record can be detected.
 //!
-//! A replica skips an unreadable run and notes its scope in `Log::suspects`. One damaged record must not stop
-//! a node. The lost entries leave holes in chains, which [`crate::replica::Replica::scrub`] finds.
+//! One damaged record must not stop a node, so reads skip an unreadable segment and add its scope to
+//! `EventLog::suspects`. The lost entries leave holes in chains, which [`crate::replica::Replica::scrub`] finds.
 
 mod entry;
 mod find_by_digest;
@@ -37,28 +37,28 @@ pub use find_by_digest::Earlier;
 pub(crate) use quarantine::{lost_runs, park_again, park_runs, park_tail, parked, parked_at, tail_records};
 pub(crate) use rewrite::{Placed, delete_range, is_beyond, last_position};
 
-/// Largest run, in bytes, unless a single record is larger.
+/// Maximum size of a segment in bytes, unless a single log record is larger.
 ///
-/// One run is one record of the store. With its key it fits into a 4 KiB page of redb. Sled would allow 4,800
-/// bytes.
+/// A segment is one store record, which with its key fits in a 4 KiB page of redb. Sled would allow 4,800 bytes.
 pub const RUN_BYTES_MAX: usize = 4_000;
-/// Bytes of the tail above which each commit settles a part.
+/// Size of the shared log in bytes above which each commit flushes part of it to segments.
 pub const TAIL_BYTES_KEPT: usize = 512 * 1024;
-/// Events of the tail above which each commit settles a part.
+/// Number of events in the shared log above which each commit flushes part of it to segments.
 pub const TAIL_EVENTS_KEPT: u64 = 1_024;
-/// Both limits for each scope or changed document, if that is more. A record costs as much for one event as for several.
+/// Flush thresholds per scope or changed document, used if their sum is higher, since rewriting a store record costs as
+/// much for one event as for several.
 const TAIL_KEPT_PER_RECORD: Size = Size { events: 8, bytes: 4 << 10 };
-/// Upper bound of both limits for any number of scopes, because opening a replica reads the whole tail.
+/// Upper bound of the flush thresholds, because opening a replica reads the whole shared log.
 const TAIL_KEPT_MAX: Size = Size { events: 16_384, bytes: 8 << 20 };
-/// Most bytes of a scope's tail that one batch settles, unless a single entry is larger.
+/// Maximum number of a scope's bytes that one store batch flushes to segments, unless a single entry is larger.
 ///
-/// Any two neighbouring runs exceed the limit of one. These bytes therefore make some 260 runs, which fit in
-/// a batch.
+/// Any two adjacent segments together exceed the size limit of one, so this yields at most about 260 segments, which
+/// fit in a batch.
 const SETTLE_BYTES_MAX: usize = 512 * 1024;
-/// Most runs that one batch rewrites.
+/// Maximum number of segments that one store batch rewrites.
 const REWRITE_RUNS: usize = 100;
 
-/// A part of one scope's log.
+/// One page of a scope's log, as returned by a read.
 #[derive(Debug, Clone, Default)]
 pub struct LogRead {
     /// The entries, in log order.
@@ -69,7 +69,7 @@ pub struct LogRead {
     pub end: bool,
 }
 
-/// An amount of log: events and bytes.
+/// An amount of log data, measured in both events and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Size {
     pub(crate) events: u64,
@@ -96,25 +96,25 @@ impl std::ops::AddAssign for Size {
     }
 }
 
-/// The log over a store. Readers see staged entries only after their commit.
+/// The event log on top of a key-value store. Readers see staged entries only after they are committed.
 ///
-/// Only the constructor knows the type of the store. All other code works on `Log<dyn Store>`, to which a
-/// reference converts by itself, and is compiled once.
+/// Only the constructor is generic over the store. All other code works on `EventLog<dyn Store>`, to which a reference
+/// derefs, and is compiled once.
 #[derive(Debug)]
 pub struct Log<S: ?Sized = dyn Store> {
-    /// Committed entries that are not settled, by scope and position.
+    /// In-memory copy of the shared log: committed entries not yet flushed to segments, by scope and position.
     tail: BTreeMap<Scope, BTreeMap<u64, Entry>>,
-    /// Scopes of the unsettled entries, by position.
+    /// The scope of each unflushed entry, by position.
     tail_order: BTreeMap<u64, Scope>,
     tail_size: Size,
-    /// Last position of the tail's last record, settled or not. 0 if the tail was empty at the start.
+    /// Last position in the shared log's last record, flushed or not. 0 if the shared log was empty when opened.
     tail_last: u64,
     staged: Vec<(Scope, Entry)>,
     /// Last durable position.
     durable: u64,
     /// Last assigned position.
     assigned: u64,
-    /// Scopes with unreadable runs. Reads add to it, so it is a cell.
+    /// Scopes in which a read skipped an unreadable segment. A cell, because reads add to it.
     suspects: RefCell<BTreeSet<Scope>>,
     /// The last field, so that `S` may be unsized.
     store: S,
@@ -135,13 +135,13 @@ impl<S: Store> DerefMut for Log<S> {
 }
 
 impl<S: Store> Log<S> {
-    /// Opens the log and reads only its tail. [`Log::tail`] then returns the unsettled entries.
+    /// Opens the log, reading only the shared log. [`EventLog::tail`] then returns the unflushed entries.
     ///
-    /// `settled` holds the position up to which each scope is settled. `position` is the highest position
+    /// `settled` holds the position up to which each scope is flushed to segments. `position` is the highest position
     /// that was durably assigned.
     ///
-    /// A damaged tail record fails with [`StoreError::Damaged`], because later entries may build on its
-    /// events. The caller must quarantine those entries first.
+    /// A damaged shared log record fails with [`StoreError::Damaged`], because later entries may depend on its events.
+    /// The caller must quarantine those entries first.
     pub fn open(mut store: S, settled: &BTreeMap<Scope, u64>, position: u64) -> Result<Self, StoreError> {
         rewrite::finish_insertions(&mut store, settled)?;
         let mut records = Vec::<Vec<u8>>::new();
@@ -178,12 +178,12 @@ impl<S: Store> Log<S> {
 }
 
 impl<S: Store + ?Sized> Log<S> {
-    /// Returns the store below.
+    /// Returns the underlying store.
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// Returns the store below, for records outside of the log.
+    /// Returns the underlying store, for writing records that are not part of the log.
     pub fn store_mut(&mut self) -> &mut S {
         &mut self.store
     }
@@ -216,17 +216,17 @@ impl Log {
         &self.staged
     }
 
-    /// Returns the committed entries that are not settled.
+    /// Iterates over the shared log: the committed entries that are not yet flushed to segments.
     pub fn tail(&self) -> impl Iterator<Item = (&Scope, &Entry)> {
         self.tail.iter().flat_map(|(scope, entries)| entries.values().map(move |entry| (scope, entry)))
     }
 
-    /// Makes all staged entries durable with a single flush.
+    /// Appends all staged entries to the shared log and makes them durable with one fsync.
     pub fn commit(&mut self) -> Result<(), StoreError> {
         self.commit_then(Batch::default())
     }
 
-    /// Commits, and applies `last_batch` after the entries and before the flush.
+    /// Commits the staged entries, and applies `last_batch` after them under the same fsync.
     pub(crate) fn commit_then(&mut self, last_batch: Batch) -> Result<(), StoreError> {
         let _step = tracing::trace_span!("log").entered();
         let mut batch = Batch::default();
@@ -268,9 +268,10 @@ impl Log {
         self.tail.entry(scope).or_default().insert(entry.last, entry);
     }
 
-    /// Returns whether the tail has exceeded its limits and needs settling.
+    /// Returns whether the shared log exceeds its thresholds and should be flushed to segments.
     ///
-    /// `documents` counts those whose records settling would write. Many of them take memory, and raise no limit.
+    /// `documents` is the number of dirty documents that a flush would write. It raises the thresholds, unless there
+    /// are so many that their memory matters more.
     pub(crate) fn is_tail_long(&self, documents: usize) -> bool {
         let more = TAIL_KEPT_PER_RECORD;
         let most = TAIL_KEPT_MAX;
@@ -281,7 +282,7 @@ impl Log {
         self.tail_size.reaches(Size { events, bytes })
     }
 
-    /// Returns the size of the tail.
+    /// Returns the size of the unflushed entries in the shared log.
     pub(crate) fn tail_size(&self) -> Size {
         self.tail_size
     }
@@ -293,10 +294,10 @@ impl Log {
         size
     }
 
-    /// Selects the oldest part of the tail, at least as large as `size`, for settling.
+    /// Selects the oldest part of the shared log, of at least `size`, for flushing to segments.
     ///
-    /// Returns the last position to settle for each scope. Usually that covers all of the scope's tail. A
-    /// scope whose tail alone exceeds `size` contributes only its oldest part.
+    /// Returns the last position to flush for each scope. That usually includes all of a scope's unflushed entries, but
+    /// a scope that alone exceeds `size` contributes only its oldest ones.
     pub(crate) fn oldest(&self, size: Size) -> BTreeMap<Scope, u64> {
         let mut parts = BTreeMap::new();
         let mut seen = Size::default();
@@ -322,16 +323,15 @@ impl Log {
         parts
     }
 
-    /// Returns whether a scope has entries in the tail.
+    /// Returns whether a scope has entries that are not yet flushed to segments.
     pub(crate) fn has_tail(&self, scope: &Scope) -> bool {
         self.tail.contains_key(scope)
     }
 
-    /// Appends the oldest part of a scope's tail, up to `until`, to its runs in `batch`.
+    /// Adds to `batch` the writes that flush a scope's oldest shared log entries, up to `until`, to its segments.
     ///
-    /// Returns the new settled position and the bytes of the appended records, or `None` if there is nothing
-    /// to settle. One call adds as much as one batch can take. The caller applies the batch, calls
-    /// [`Log::settled`] and repeats.
+    /// Returns the new flushed position and the size of the flushed records, or `None` if there is nothing to flush.
+    /// One call adds as much as fits in a batch. The caller applies the batch, calls [`EventLog::settled`] and repeats.
     pub fn settle(
         &self,
         scope: &Scope,
@@ -364,7 +364,7 @@ impl Log {
         Ok(part.last().map(|entry| (entry.last, bytes_of(part.iter().copied()))))
     }
 
-    /// Drops a scope's tail up to `position` from memory. The settled entries must be durable.
+    /// Drops a scope's entries up to `position` from the in-memory shared log. They must be durable in segments.
     pub fn settled(&mut self, scope: &Scope, position: u64) {
         let Some(entries) = self.tail.get_mut(scope) else { return };
         let later = entries.split_off(&(position + 1));
@@ -380,7 +380,7 @@ impl Log {
         }
     }
 
-    /// Deletes tail records whose entries are all settled.
+    /// Deletes the shared log records whose entries have all been flushed to segments.
     pub fn trim_tail(&mut self) -> Result<(), StoreError> {
         let oldest = self.tail_order.first_key_value();
         let end = keys::tail(oldest.map_or(self.durable + 1, |(position, _)| *position));
@@ -453,13 +453,12 @@ impl Log {
         Ok(read)
     }
 
-    /// Returns the largest position after which the log holds everything that `ours` covers and `peer` lacks.
+    /// Returns the position after which to read a scope's log in order to send everything in `ours` that `peer` lacks.
     ///
-    /// The function walks backwards, so its cost grows with the missing part. For a fork it reads the whole
-    /// log.
+    /// It scans backwards, so the cost grows with what the peer lacks. For a forked chain it reads the whole log.
     pub fn start_for(&self, scope: &Scope, ours: &Vector, peer: &Vector) -> Result<u64, StoreError> {
-        // The log may still hold events of retired boots, ahead of events that build on them. No vector lists
-        // those events.
+        // The log may still contain events of fenced writer epochs, ahead of events that depend on them. No version
+        // vector lists those events.
         if ours.iter().any(|(chain, head)| chain.is_closing() && !peer.covers(&chain, head.seq)) {
             return Ok(0);
         }
@@ -475,7 +474,7 @@ impl Log {
                     if entry.last_seq > held {
                         start = start.min(entry.first - 1);
                     }
-                    // After a fork, the places of a chain have no order.
+                    // After a fork, a chain's sequence numbers are not ordered in the log.
                     let parts = ours.head(&entry.chain).is_some_and(|head| head.fork_place().is_some());
                     // An earlier entry may hold the events that this copy of the group lacks.
                     if entry.first_seq <= held + 1 && !parts && !lacks_first(&entry.bytes) {
@@ -488,10 +487,10 @@ impl Log {
         Ok(start)
     }
 
-    /// Rewrites a scope's runs through `change`, which returns the entries to keep.
+    /// Rewrites a scope's segments through `change`, which returns the entries to keep.
     ///
-    /// The scope's tail must be settled. Returns the bytes of the remaining records. Costs the size of the
-    /// scope's log. Each batch of runs is replaced atomically, so `change` must be idempotent.
+    /// The scope must have no unflushed entries. Returns the size of the remaining records. Costs the size of the
+    /// scope's log. Only each batch of segments is replaced atomically, so `change` must be idempotent.
     pub fn rewrite(
         &mut self,
         scope: &Scope,
@@ -529,7 +528,8 @@ fn bytes_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> u64 {
     entries.map(|entry| entry.bytes.len() as u64).sum()
 }
 
-/// Appends `entries` to `run`, and starts new runs as each reaches its size limit.
+/// Appends `entries` to an encoded segment, starting a new one whenever the size limit is reached, and adds them to
+/// `batch`.
 fn write_runs<'a>(
     scope: &Scope,
     run: Vec<u8>,
@@ -560,7 +560,7 @@ fn decode_run(value: &[u8]) -> Result<Vec<Entry>, DecodeError> {
     Ok(entries)
 }
 
-/// Returns the last position of the previous tail record, and the entries.
+/// Decodes a shared log record into the last position of the previous record, and its entries.
 fn decode_tail(value: &[u8]) -> Result<(u64, Vec<(Scope, Entry)>), DecodeError> {
     let mut reader = Reader::new(value);
     let mut entries = vec![];

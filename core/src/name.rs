@@ -1,7 +1,7 @@
 //! Names of documents and scopes.
 //!
-//! A document's name alone decides its scope, and the scope decides which nodes may hold it.
-//! [`Document::new`] checks every name, so an existing `Document` is well-formed.
+//! A document's name alone determines its scope, and the scope determines which nodes may store it. [`Document::new`]
+//! validates every name, so a `Document` is always well-formed.
 
 mod scope;
 
@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 
 pub use scope::{Scope, ScopeKind};
 
-/// Longest name of a document, in bytes.
+/// Maximum length of a document name in bytes.
 pub const NAME_BYTES_MAX: usize = 253;
-/// Longest label of a name, in bytes.
+/// Maximum length of one DNS label of a name in bytes.
 pub const NAME_LABEL_BYTES_MAX: usize = 63;
 /// Namespace of documents that belong to the fleet and to no tenant.
 pub const FLEET_NAMESPACE: &str = "";
 
-/// A kind of document. It determines the document's subject, its writer and its scope.
+/// The kind of a document, as in Kubernetes. It determines the document's schema, permitted writers and scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Kind {
@@ -38,14 +38,14 @@ pub enum Kind {
     DriftReport = 24,
     App = 30,
     Release = 31,
-    /// A value of a program that embeds a store. Releases before this kind take it for an error.
+    /// A key-value entry of an embedded store. Releases that predate this kind reject it.
     Entry = 40,
-    /// The bytes of content that a namespace may store at each hub. Only hubs since 0.3.0 receive it.
+    /// The number of content bytes that a namespace may store at each hub. Only hubs since 0.3.0 receive it.
     ContentQuota = 50,
 }
 
 impl Kind {
-    /// Every kind of a fleet's documents, in code order. [`Kind::Entry`] is none of them.
+    /// Every kind except [`Kind::Entry`], in code order.
     pub const ALL: [Self; 15] = [
         Self::Hub,
         Self::HubStatus,
@@ -121,7 +121,7 @@ pub enum NameError {
     /// No kind has this name.
     #[error("unknown kind {0:?}")]
     Kind(String),
-    /// The text is not a DNS name of RFC 1123.
+    /// The name is not an RFC 1123 DNS name.
     #[error(
         "{0:?} is not a DNS name of lower-case letters, digits, '-' and '.' (63 characters a label, 253 in all)"
     )]
@@ -139,7 +139,7 @@ pub enum NameError {
         /// The name as given.
         name: String,
     },
-    /// An entry is named by its collection and its key.
+    /// The name of an entry must have the form `COLLECTION/KEY`.
     #[error(
         "{0:?} does not name an entry: write COLLECTION/KEY, with a collection of lower-case letters, digits and '-' \
          (63 characters), and a key without control characters (253 bytes with the collection)"
@@ -153,7 +153,7 @@ pub enum NameError {
     Scope(String),
 }
 
-/// One document: a kind, a namespace and a name. It is valid, and sorts in that order.
+/// The validated identity of a document: kind, namespace and name. It sorts in that order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Document {
     kind: Kind,
@@ -191,7 +191,7 @@ impl Document {
         }
     }
 
-    /// Returns the least of all documents whose names begin with `prefix`. It may not be a valid name.
+    /// Returns the lower bound for a range scan over names that start with `prefix`. It may not be a valid name.
     pub(crate) fn least(kind: Kind, namespace: &str, prefix: &str) -> Self {
         Self { kind, namespace: namespace.into(), name: prefix.into() }
     }

@@ -1,12 +1,12 @@
-//! A thread that owns a state, and handles with which other threads use it.
+//! The single writer thread that owns a state, and the handles through which other threads use it.
 //!
-//! Callers send closures to the owner through a bounded queue. The owner takes all waiting requests and runs
-//! the writes. It then commits once for all of them, and only then answers. This is group commit. Reads run
-//! between commits, so they see only durable data. If the queue is full, callers wait for a place: a thread
-//! sleeps, and a task yields. A [`Reader`] spares a short read the queue while the owner sleeps.
+//! Callers send closures through a bounded queue. The writer thread takes all pending requests, runs the writes,
+//! commits once for all of them, and only then replies (group commit). Reads run between commits, so they see only
+//! durable data. A full queue applies backpressure: a thread blocks, and an async task yields. A [`DirectReader`] lets
+//! a short read bypass the queue while the writer thread is idle.
 //!
-//! This module does not depend on the type of the state. An embedded store is a [`crate::replica::Replica`]
-//! behind a handle. A daemon keeps its sync engine beside the replica, and runs it in [`Commit::commit`].
+//! This module is generic over the state. An embedded store is a [`crate::replica::Replica`] behind a handle. A daemon
+//! keeps its sync engine next to the replica, and runs it in [`Commit::commit`].
 
 mod signal;
 
@@ -21,17 +21,17 @@ use self::signal::{Signal, Signalled};
 use crate::replica::Replica;
 use crate::store::{Store, StoreError};
 
-/// Most requests in the queue. Further callers wait for a place.
+/// Capacity of the request queue. Further callers wait.
 const REQUESTS_MAX: usize = 1_024;
-/// Most requests that the owner takes at a time. This also limits the number of writes in a commit.
+/// Maximum number of requests that the writer thread takes at once, and so of writes in one commit.
 const REQUESTS_PER_COMMIT_MAX: usize = 256;
 
 /// A state whose changes become durable with a commit.
 pub trait Commit {
-    /// Makes all changes since the last call durable. An error ends the owner.
+    /// Makes all changes since the last call durable. An error stops the writer thread.
     fn commit(&mut self) -> Result<(), StoreError>;
 
-    /// Closes the state. The owner calls it once, after the last handle is dropped and the last commit.
+    /// Closes the state. Called once by the writer thread, after the last handle is dropped and the final commit.
     fn close(&mut self) -> Result<(), StoreError> {
         Ok(())
     }
@@ -48,43 +48,42 @@ impl<S: Store> Commit for Replica<S> {
     }
 }
 
-/// The owner has ended: the store failed, or the node is stopping.
+/// The writer thread has stopped, because the store failed or the node is shutting down.
 ///
 /// A write that was in progress may or may not be durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the replica is closed: its store failed or the node is stopping; see the log, then start it again")]
 pub struct Stopped;
 
-/// A request: what runs on the owner's thread, and the signal that its result counts.
+/// A closure to run on the writer thread, and the signal that tells the caller when its result is valid.
 struct Task<T> {
     run: Box<dyn FnOnce(&mut T) + Send>,
-    /// Dropped without a signal if the result does not count.
+    /// Dropped unsent if the result is not valid, such as after a failed commit.
     done: Signal,
 }
 
 enum Request<T> {
     Read(Task<T>),
     Write(Task<T>),
-    /// Asks for the place of the state.
+    /// Requests a reference to the shared state, in order to create a [`DirectReader`].
     Share(Share<T>),
 }
 
 type Share<T> = Box<dyn FnOnce(&Arc<Place<T>>) + Send>;
 
-/// The place of the state. The owner locks it for each turn, and empties it when it ends.
+/// The state behind its lock. The writer thread locks it for each batch, and empties it when it stops.
 type Place<T> = Mutex<Option<T>>;
 
 /// The caller's end of a request.
 ///
-/// The result lies in a slot, and the signal is the same for all types of result. So the compiler translates
-/// the signal once, not for each request in the program.
+/// The result is passed in a separate slot, so that the signal is not generic and is compiled only once.
 struct Reply<R> {
     slot: Arc<Mutex<Option<R>>>,
     done: Signalled,
 }
 
 impl<R: Send + 'static> Reply<R> {
-    /// Creates the request that runs `run`, and the end at which its result arrives.
+    /// Creates the task that runs `run`, and the reply in which its result arrives.
     fn to<T>(run: impl FnOnce(&mut T) -> R + Send + 'static) -> (Task<T>, Self) {
         let (signal, done) = Signal::pair();
         let slot = Arc::new(Mutex::new(None));
@@ -101,23 +100,23 @@ impl<R: Send + 'static> Reply<R> {
     }
 }
 
-/// Uses the state on the caller's thread while the owner sleeps. That saves waking two threads.
+/// Accesses the state on the caller's thread while the writer thread is idle, which saves two thread wake-ups.
 ///
-/// It does not keep the owner running.
+/// It does not keep the writer thread alive.
 #[derive(Debug)]
 pub struct Reader<T>(Weak<Place<T>>);
 
 impl<T> Reader<T> {
-    /// Runs `read` on the last committed state, unless the owner is at work or has ended. Never blocks.
+    /// Runs `read` on the last committed state. Returns `None` instead of blocking if the state is in use or closed.
     ///
-    /// The owner waits meanwhile, so `read` has to be short. It may overtake requests in the queue.
+    /// `read` blocks the writer thread, so it must be short. It may overtake queued requests.
     pub fn try_read<R>(&self, read: impl FnOnce(&T) -> R) -> Option<R> {
         let place = self.0.upgrade()?;
         let state = place.try_lock().ok()?;
         state.as_ref().map(read)
     }
 
-    /// Runs `read` on the last committed state, and waits for a commit that is in progress.
+    /// Runs `read` on the last committed state, first waiting for any commit in progress.
     pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, Stopped> {
         let place = self.0.upgrade().ok_or(Stopped)?;
         let state = place.lock().map_err(|_| Stopped)?;
@@ -128,7 +127,8 @@ impl<T> Reader<T> {
 impl<T: Commit> Reader<T> {
     /// Runs `write` and commits it on the caller's thread, or returns `write` unused if the state is in use.
     ///
-    /// The caller then queues it, so that concurrent writes still share a commit. A failed commit ends the owner.
+    /// The caller then queues it, so that concurrent writes still share a commit. A failed commit stops the writer
+    /// thread.
     pub fn try_write<R, F: FnOnce(&mut T) -> R>(&self, write: F) -> Result<Result<R, Stopped>, F> {
         let Some(place) = self.0.upgrade() else { return Ok(Err(Stopped)) };
         let Ok(mut guard) = place.try_lock() else { return Err(write) };
@@ -144,7 +144,7 @@ impl<T: Commit> Reader<T> {
     }
 }
 
-/// A handle to the owner. Cloning it is cheap. The owner stops once the last handle is dropped.
+/// A cheaply cloneable handle to the writer thread, which stops once the last handle is dropped.
 #[derive(Debug)]
 pub struct Handle<T> {
     requests: Sender<Request<T>>,
@@ -156,7 +156,7 @@ impl<T> Clone for Handle<T> {
     }
 }
 
-/// A handle that does not keep the owner running.
+/// A handle that does not keep the writer thread alive.
 #[derive(Debug)]
 pub struct WeakHandle<T> {
     requests: WeakSender<Request<T>>,
@@ -169,22 +169,22 @@ impl<T> Clone for WeakHandle<T> {
 }
 
 impl<T> WeakHandle<T> {
-    /// Returns a handle for one request, unless the owner has ended.
+    /// Returns a strong handle, unless the writer thread has stopped.
     pub fn upgrade(&self) -> Result<Handle<T>, Stopped> {
         self.requests.upgrade().map(|requests| Handle { requests }).ok_or(Stopped)
     }
 }
 
-/// The owner's thread, for callers that wait until it ends.
+/// The join handle of the writer thread, for waiting until it stops.
 #[derive(Debug)]
 pub struct Owner {
     thread: thread::JoinHandle<Result<(), StoreError>>,
 }
 
 impl Owner {
-    /// Waits until the owner has stopped, because every handle was dropped or the store failed.
+    /// Waits until the writer thread has stopped, because every handle was dropped or the store failed.
     pub fn join(self) -> Result<(), StoreError> {
-        // A panic on the owner's thread is a bug, so it continues in the caller.
+        // A panic on the writer thread is a bug, so it is propagated to the caller.
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
@@ -199,7 +199,7 @@ impl<T: Commit + 'static> Handle<T> {
         let (made, outcome) = sync_channel(1);
         let run = move || match make() {
             Ok(state) => {
-                // The caller waits for this message. If it is gone, so is the handle, and the owner ends.
+                // The caller waits for this message. If it is gone, so is the handle, and the thread stops.
                 let _ = made.send(Ok(()));
                 own(state, &Queue(queue))
             }
@@ -217,12 +217,12 @@ impl<T: Commit + 'static> Handle<T> {
             Ok(Err(error)) => Err(error),
             Err(RecvError) => match thread.join() {
                 Err(panic) => std::panic::resume_unwind(panic),
-                Ok(_) => unreachable!("an owner that ends says why"),
+                Ok(_) => unreachable!("the writer thread reports its start before it exits"),
             },
         }
     }
 
-    /// Returns a handle that does not keep the owner running.
+    /// Returns a handle that does not keep the writer thread alive.
     pub fn downgrade(&self) -> WeakHandle<T> {
         WeakHandle { requests: self.requests.downgrade() }
     }
@@ -234,7 +234,7 @@ impl<T: Commit + 'static> Handle<T> {
         reply.take()
     }
 
-    /// Runs `write` on the state and returns once the change is durable. Blocks for about one flush.
+    /// Runs `write` on the state and returns once the change is durable. Blocks for about one fsync.
     pub fn write<R: Send + 'static>(
         &self,
         write: impl FnOnce(&mut T) -> R + Send + 'static,
@@ -263,10 +263,10 @@ impl<T: Commit + 'static> Handle<T> {
         reader.recv().await.map_err(|_| Stopped)
     }
 
-    /// Runs `read` on the last committed state and returns a future for any runtime.
+    /// Runs `read` on the last committed state, returning a future that works on any runtime.
     ///
-    /// This call queues the request if there is room. Otherwise the future queues it, and yields until there
-    /// is. It never blocks a thread. After the future is dropped, `read` may still run.
+    /// The request is queued at once if the queue has space. Otherwise the future queues it, yielding until there is.
+    /// It never blocks a thread. `read` may still run after the future is dropped.
     pub fn read_async<R: Send + 'static>(
         &self,
         read: impl FnOnce(&T) -> R + Send + 'static,
@@ -292,10 +292,10 @@ impl<T: Commit + 'static> Handle<T> {
         reply: Reply<R>,
     ) -> impl Future<Output = Result<R, Stopped>> + Send + 'static {
         let queued = self.requests.try_send(request);
-        // A future without a waiting request must hold no handle, because a handle keeps the owner alive.
+        // Once its request is queued, the future must not hold a sender, which would keep the writer thread alive.
         let waiting = match queued {
             Err(TrySendError::Full(request)) => Some((self.requests.clone(), request)),
-            // A refused request never gets an answer.
+            // A rejected request is dropped, which signals `WriterStopped`.
             Ok(()) | Err(TrySendError::Closed(_)) => None,
         };
         async move {
@@ -305,7 +305,7 @@ impl<T: Commit + 'static> Handle<T> {
     }
 }
 
-/// Queues the request if it still waits for a place, and waits until its result counts.
+/// Queues the request if the queue was full, and waits for its completion signal.
 async fn answered<T>(
     waiting: Option<(Sender<Request<T>>, Request<T>)>,
     done: &Signalled,
@@ -316,7 +316,7 @@ async fn answered<T>(
     done.wait().await
 }
 
-/// The owner's end of the queue. Dropping it drops all queued requests, and their callers get [`Stopped`].
+/// The writer thread's end of the queue. Dropping it drops all queued requests, whose callers get [`WriterStopped`].
 struct Queue<T>(Receiver<Request<T>>);
 
 impl<T> Queue<T> {
@@ -337,7 +337,7 @@ impl<T> Drop for Queue<T> {
     }
 }
 
-/// Runs the owner's loop: take the waiting requests, write, commit, answer, read.
+/// Runs the writer thread's loop: take the pending requests, write, commit, reply, read.
 fn own<T: Commit>(state: T, queue: &Queue<T>) -> Result<(), StoreError> {
     let place = Arc::new(Mutex::new(Some(state)));
     // A reader that panicked has changed nothing.
@@ -352,7 +352,7 @@ fn own<T: Commit>(state: T, queue: &Queue<T>) -> Result<(), StoreError> {
                 Request::Share(share) => share(&place),
             }
         }
-        // Callers hear of a result only once the lock is free, so that they can read at once.
+        // Callers are signalled only after the lock is released, so that they can read at once.
         if !writes.is_empty() {
             let written = write_all(&mut lock(), writes)?;
             written.into_iter().for_each(Signal::give);
@@ -367,7 +367,7 @@ fn own<T: Commit>(state: T, queue: &Queue<T>) -> Result<(), StoreError> {
     state.close()
 }
 
-/// Runs writes and commits them. After a failure the place is empty, and their callers get [`Stopped`].
+/// Runs writes and commits them. On failure the slot is emptied, and their callers get [`WriterStopped`].
 fn write_all<T: Commit>(place: &mut Option<T>, writes: Vec<Task<T>>) -> Result<Vec<Signal>, StoreError> {
     let state = place.as_mut().ok_or(StoreError::Poisoned)?;
     let run = |write: Task<T>| {
@@ -471,13 +471,12 @@ mod tests {
             working.send(()).unwrap();
             gate.recv().unwrap();
         });
-        // The owner has taken the first request and is busy with it, so all places are free.
+        // The writer thread is busy with the first request, so the queue is empty.
         works.recv().unwrap();
         let queued: Vec<_> =
             (0..REQUESTS_MAX).map(|_| handle.write_async(|counter| counter.value += 1)).collect();
         let mut late = pin!(handle.read_async(|counter| counter.committed));
-        // Neither creating nor polling the future waits for the owner, which cannot continue before this
-        // thread does.
+        // Neither creating nor polling the future blocks on the writer thread, which is waiting for this thread.
         assert!(late.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         go_on.send(()).unwrap();
         assert_eq!(block_on(late), Ok(REQUESTS_MAX as u64));

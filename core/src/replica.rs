@@ -1,20 +1,20 @@
-//! The replica: a set of signed events in a store, and everything that is read off it.
+//! The replica: a set of signed events in a store, and the documents derived from it.
 //!
-//! One owner writes with [`Replica::write`] and [`Replica::merge`], which *stage*. It then calls [`Replica::commit`],
-//! which makes everything staged durable with one flush. Only then may a node acknowledge an event or show it to a
-//! peer. [`Replica::vector`], [`Replica::log`] and [`Replica::changes`] show nothing earlier. Reads of documents do see
-//! what is staged.
+//! A single writer *stages* changes with [`Replica::write`] and [`Replica::merge`], and then calls [`Replica::commit`],
+//! which makes them durable with one fsync. Only then may a node acknowledge an event or send it to a peer, so
+//! [`Replica::vector`], [`Replica::log`] and [`Replica::changes`] return only committed data. Document reads do see
+//! staged changes.
 //!
-//! The replica reads no clock and no randomness. Time comes with each write, and the boot with the configuration. The
-//! replica knows nothing of peers. [`crate::owner`] wraps it for use from many threads.
+//! The replica reads no clock and no randomness: each write carries its time, and the configuration supplies the writer
+//! epoch. It knows nothing of peers. [`crate::owner`] wraps it for use from many threads.
 //!
-//! It has three layers. Each one owns the layer below it, and calls none above:
+//! It has three layers. Each owns the layer below it, and calls none above:
 //!
 //! | layer | owns |
 //! | --- | --- |
-//! | `Replica` | what waits for peers, scrubs, commits |
-//! | `documents` | which documents to execute, what watches see |
-//! | `held` | the log, scopes and documents, keys, missing events |
+//! | `Replica` | received events that cannot be applied yet, scrubs, commits |
+//! | `documents` | applying events to documents, the change feed for watches |
+//! | `storage` | the log, the catalog of scopes and documents, keys, missing events |
 
 mod compaction;
 mod complete;
@@ -74,18 +74,18 @@ pub use write::draft::CHANGE_BYTES_MAX;
 pub use write::entries::{CommitId, EntryCommit, EntryWrite};
 pub use write::{ChangeRequest, PlannedResource, Precondition, Write, WriteError, Written, merge_patch};
 
-/// Who this replica is.
+/// The identity of a replica: its fleet, signing key and writer epoch.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The fleet, by the public key of its authority.
     pub fleet: FleetId,
     /// The key that signs what this replica writes.
     pub key: SigningKey,
-    /// 128 random bits, new at every start.
+    /// The writer epoch, which must be drawn at random at every start.
     pub boot: Boot,
 }
 
-/// Why a replica does not open. Nothing was changed.
+/// Why a replica cannot be opened. The store is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The store failed.
@@ -96,33 +96,33 @@ pub enum OpenError {
         "this store belongs to the fleet {found}, not to {expected}; use the data directory of this fleet"
     )]
     Fleet {
-        /// Whose state it holds.
+        /// The fleet that the store belongs to.
         found: FleetId,
-        /// Whose was asked for.
+        /// The fleet in the replica's configuration.
         expected: FleetId,
     },
 }
 
-/// What a commit made durable.
+/// The result of a commit: the new durable position and the scopes that changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Committed {
     /// The last durable position.
     pub position: u64,
-    /// The scopes that grew.
+    /// The scopes to which the commit added records.
     pub scopes: BTreeSet<Scope>,
 }
 
-/// The replica composes its layers and commits. See the module's documentation.
+/// A node's copy of the replicated data: its event log and the documents derived from it. See the module documentation.
 ///
-/// `Replica<S>` is a replica over a store of a known type. It dereferences to `Replica`, which stands for
-/// `Replica<dyn Store>` and has the methods. So the compiler translates them once, not for each type of store.
+/// `Replica<S>` derefs to `Replica`, which is `Replica<dyn Store>` and has the methods, so that they are compiled once
+/// rather than for each store type.
 #[derive(Debug)]
 pub struct Replica<S: ?Sized = dyn Store> {
     admission: Admission,
     integrity: Integrity,
-    /// Tells this log's positions from another's.
+    /// Identifies this log, so that its positions are not mistaken for another log's.
     tag: u64,
-    /// Something failed half-way. The replica takes no more writes.
+    /// Set when an operation failed half-way. The replica then rejects all writes.
     poisoned: bool,
     no_room: Option<NoRoom>,
     /// The last field, so that `S` may be unsized.
@@ -144,7 +144,7 @@ impl<S: Store> DerefMut for Replica<S> {
 }
 
 impl<S: Store> Replica<S> {
-    /// Makes everything staged durable. [`crate::owner::Commit`] has a method of this name, which would hide it.
+    /// Makes all staged changes durable. Defined here so that [`crate::owner::Commit::commit`] does not shadow it.
     #[doc(hidden)]
     pub fn commit(&mut self) -> Result<Committed, StoreError> {
         (**self).commit()
@@ -152,70 +152,69 @@ impl<S: Store> Replica<S> {
 }
 
 impl<S: Store + ?Sized> Replica<S> {
-    /// The store.
+    /// Returns the underlying store.
     pub fn store(&self) -> &S {
         self.documents.held.log.store()
     }
 }
 
 impl Replica {
-    /// The fleet.
+    /// Returns the fleet that this replica belongs to.
     pub fn fleet(&self) -> FleetId {
         self.held().fleet
     }
 
-    /// The key of this node, as an author.
+    /// Returns this node's public key, under which it writes events.
     pub fn author(&self) -> Author {
         self.held().signer.author(OWN)
     }
 
-    /// This start of the node.
+    /// Returns the writer epoch of this run of the node.
     pub fn boot(&self) -> Boot {
         self.held().signer.boot(OWN)
     }
 
-    /// Random bits of this log, for telling its positions from another log's.
+    /// Returns the random id of this log, which distinguishes its positions from another log's.
     pub fn tag(&self) -> u64 {
         self.tag
     }
 
-    /// Lets the replica write with a further key, such as the authority's at a hub that holds it.
+    /// Adds a further signing key, such as the fleet authority's at a hub that has it.
     ///
-    /// A node of a site adds its own key again, with the boot of a hub. A write that names this key as its author is
-    /// then kept for good. Other writes of the node stand in a boot that it can close.
+    /// A site's node adds its own key a second time, with a hub-style writer epoch. Writes that explicitly name this
+    /// key as their author are then retained permanently, while its other writes use an epoch that it can fence.
     pub fn add_author(&mut self, key: SigningKey, boot: Boot) {
         self.documents.held.signer.add(key, boot);
     }
 
-    /// The keys with which the replica can write, the node's own first.
+    /// Iterates over the keys with which the replica can write, the node's own first.
     pub fn authors(&self) -> impl Iterator<Item = Author> + '_ {
         self.held().signer.authors()
     }
 
-    /// The node signs bytes that are no event. They begin with what they are.
+    /// Signs a message other than an event with the node's key.
     ///
-    /// So a signature of one kind of thing never counts for another.
+    /// The message must start with a domain-separation prefix, so that a signature is never valid for another kind of
+    /// message.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         self.held().signer.sign(message)
     }
 
-    /// The replica takes for good which signatures other replicas of a simulation found good, and tells them
-    /// of others.
+    /// Shares a cache of verified signatures with other replicas of a simulation, so that each is verified only once.
     ///
-    /// So one replica checks a signature, and not each of them.
+    /// The replica trusts every entry in the cache.
     pub fn share_checked(&mut self, checked: CheckedSignatures) {
         self.admission.share_checked(checked);
     }
 
-    /// Enrolled keys and revocations.
+    /// Returns the known enrolments, revocations and forks, which decide who may write what.
     pub fn authority(&self) -> &Authority {
         &self.held().authority
     }
 
-    /// Makes everything staged durable: one flush. Without anything staged it does nothing.
+    /// Makes all staged changes durable with one fsync. Does nothing if nothing is staged.
     ///
-    /// On error nothing that was staged counts as written. The replica then takes no more writes until it is opened
-    /// again.
+    /// On error, no staged change may be treated as written, and the replica rejects writes until it is reopened.
     pub fn commit(&mut self) -> Result<Committed, StoreError> {
         if self.poisoned {
             return Err(StoreError::Poisoned);
@@ -238,7 +237,7 @@ impl Replica {
         Ok(committed)
     }
 
-    /// The replica writes what it staged, and then takes up what waited for that.
+    /// Commits the log, then runs the work that waited for it: quarantined records, repairs and decommissions.
     fn write_staged(&mut self) -> Result<(), StoreError> {
         let mendable = self.documents.held.missing.take_mendable();
         let provisional = self.provisional_boundary();
@@ -254,20 +253,20 @@ impl Replica {
         self.admission.conclude_decommissions(&mut self.documents)
     }
 
-    /// Says that the disk is short of room, or has room again.
+    /// Sets or clears the low-disk-space condition.
     ///
-    /// While it is short, the replica refuses writes and merges with [`StoreError::NoRoom`]. It still commits what it
-    /// staged before.
+    /// While it is set, writes and merges fail with [`StoreError::NoRoom`]. Changes that were already staged are still
+    /// committed.
     pub fn set_no_room(&mut self, no_room: Option<NoRoom>) {
         self.no_room = no_room;
     }
 
-    /// Why nothing is written or merged, if the disk is short of room.
+    /// Returns the low-disk-space condition that currently blocks writes and merges, if any.
     pub fn no_room(&self) -> Option<&NoRoom> {
         self.no_room.as_ref()
     }
 
-    /// What the replica holds, to be read.
+    /// Returns the storage layer, for reading.
     fn held(&self) -> &Held {
         &self.documents.held
     }
@@ -280,41 +279,41 @@ impl Replica {
         }
     }
 
-    /// The replica takes no more writes if something failed half-way. Memory and store may then differ.
+    /// Passes `outcome` through, and poisons the replica if it is an error, because memory and store may then differ.
     fn poisoned_by<T, E>(&mut self, outcome: Result<T, E>) -> Result<T, E> {
         self.poisoned |= outcome.is_err();
         outcome
     }
 
-    /// The last durable position; grows by one per event.
+    /// Returns the last durable log position, which increases by one per event.
     pub fn position(&self) -> u64 {
         self.held().log.position()
     }
 
-    /// The scopes of which something is held, in order.
+    /// Iterates over the scopes in which the replica stores anything, in order.
     pub fn scopes(&self) -> impl Iterator<Item = &Scope> {
         self.held().catalog.scopes_after(None)
     }
 
-    /// The same, from the first behind `after`.
+    /// Iterates over the stored scopes that sort after `after`, or over all of them for `None`.
     pub fn scopes_after(&self, after: Option<&Scope>) -> impl Iterator<Item = &Scope> + use<'_> {
         self.held().catalog.scopes_after(after)
     }
 
-    /// What is durably held of a scope.
+    /// Returns the version vector of a scope's durable events.
     pub fn vector(&self, scope: &Scope) -> Vector {
         self.held().catalog.vector(scope)
     }
 
-    /// The digest of a scope's durable vector. It is zero if the replica holds nothing.
+    /// Returns the digest of a scope's durable version vector, which is zero for an empty scope.
     pub fn digest(&self, scope: &Scope) -> Digest {
         self.held().catalog.digest(scope)
     }
 
-    /// What was durable of a scope before the last commit that made anything durable.
+    /// Returns a scope's durable state before the last non-empty commit, or `None` if that commit did not change the
+    /// scope.
     ///
-    /// `None` if that commit did not change the scope. Others keep up with a commit in this way, without a
-    /// copy of all scopes.
+    /// This lets callers update derived data incrementally, without keeping a copy of all scopes.
     pub fn before(&self, scope: &Scope) -> Option<&Durable> {
         self.documents.feed.before(scope)
     }
@@ -324,12 +323,13 @@ impl Replica {
         self.held().log.read(scope, after, bytes_max)
     }
 
-    /// Where to start reading a scope's log for a peer that holds `peer` of it.
+    /// Returns the log position after which to read a scope for a peer whose version vector is `peer`.
     pub fn start_for(&self, scope: &Scope, peer: &Vector) -> Result<u64, StoreError> {
         self.held().log.start_for(scope, &self.held().catalog.vector(scope), peer)
     }
 
-    /// What this replica held of a scope when `is_it` was last true of it: see [`crate::log::Log::earlier`].
+    /// Returns the latest earlier state of a scope whose version vector satisfies `is_match`: see
+    /// [`crate::log::Log::earlier`].
     pub fn earlier(
         &self,
         scope: &Scope,

@@ -1,4 +1,4 @@
-//! An entry: one signed record with its place in the log.
+//! Log entries: one encoded record together with its positions in the local log.
 
 use std::sync::Arc;
 
@@ -6,28 +6,28 @@ use crate::event::ChainId;
 use crate::event::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Author, Boot};
 
-/// Largest record that the log reads back, in bytes.
+/// Maximum size in bytes of a record that the log decodes.
 const RECORD_BYTES_MAX: usize = 1024 * 1024;
 
-/// One record in the log.
+/// One encoded record in the log, with its local positions and its range of sequence numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Position of its first event.
     pub first: u64,
     /// Position of its last event. It identifies the entry.
     pub last: u64,
-    /// The chain.
+    /// The chain that the record belongs to.
     pub chain: ChainId,
-    /// `author_seq` of the first place.
+    /// `author_seq` of the record's first event.
     pub first_seq: u64,
-    /// `author_seq` of the last place.
+    /// `author_seq` of the record's last event.
     pub last_seq: u64,
     /// The signed encoding: see [`crate::event::record::Record`].
     pub bytes: Arc<[u8]>,
 }
 
 impl Entry {
-    /// Creates an entry from an encoded record. Returns `None` if the bytes are no record.
+    /// Creates an entry that occupies `count` positions from `first`. Returns `None` if the bytes are not a record.
     pub fn new(first: u64, places: u64, bytes: Arc<[u8]>) -> Option<Self> {
         let mut reader = Reader::new(&bytes);
         reader.byte("record type").ok()?;
@@ -44,7 +44,7 @@ impl Entry {
         })
     }
 
-    /// Returns the position of the event at a place of the chain.
+    /// Returns the log position of the event with sequence number `seq` in this entry.
     pub fn position(&self, seq: u64) -> u64 {
         self.first + seq.saturating_sub(self.first_seq)
     }

@@ -1,7 +1,7 @@
 //! Finds an earlier state of a scope's log from its digest.
 //!
-//! A peer that has only fallen behind holds exactly an earlier state of this replica. Its digest identifies
-//! that state. The peer then lacks every later entry.
+//! A peer that has merely fallen behind stores exactly an earlier state of this replica, which its digest identifies.
+//! The peer then lacks every later entry.
 
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -24,15 +24,15 @@ pub struct Earlier {
 }
 
 impl Log {
-    /// Returns the latest earlier state of a scope that `is_it` accepts.
+    /// Returns the latest earlier state of a scope whose version vector satisfies `is_match`.
     ///
-    /// `ours` is the present vector, and `back` limits how many events the state may lie in the past. Costs
-    /// the log of these events.
+    /// `ours` is the current vector, and `back` limits how many events ago the state may be. Costs a read of those
+    /// events.
     ///
-    /// Returns `None` if no state matches. The search also ends at these records:
+    /// Returns `None` if no state matches. The search also stops at:
     ///
-    /// - a fork, a boot retirement, or entries that a repair moved
-    /// - an entry that lacks its first event, because an earlier entry may hold it
+    /// - a fork, an epoch fence, or entries that a repair moved
+    /// - an entry that lacks its first event, because an earlier entry may contain it
     pub fn earlier(
         &self,
         scope: &Scope,
@@ -62,13 +62,13 @@ impl Log {
     }
 }
 
-/// Reads the head of the chain before an entry from its encoding. Fails if the record is no group or gap.
+/// Decodes the chain head that precedes an entry. Fails unless the record is a group or a gap.
 fn head_before(entry: &Entry) -> Result<Option<Head>, DecodeError> {
     let mut reader = Reader::new(&entry.bytes);
     if !matches!(reader.byte("record type")?, TYPE_GROUP | TYPE_GAP) {
         return Err(reader.fault("record type"));
     }
-    // The first event of a boot names the last event of the previous boot, which belongs to another chain.
+    // The first event of a writer epoch links to the last event of the previous epoch, which is another chain.
     if entry.first_seq <= 1 {
         return Ok(None);
     }
@@ -110,7 +110,7 @@ mod tests {
             }
             a.commit().unwrap();
             if value == 20 {
-                // Earlier entries are then in runs, and later ones belong to chains of another boot.
+                // Earlier entries are then in segments, and later ones belong to chains of another writer epoch.
                 a.settle().unwrap();
                 a.flush_store().unwrap();
                 a = open(a.store().fork(), 1, 3);

@@ -1,10 +1,10 @@
-//! Quarantine: entries that left the log because an earlier record is lost.
+//! Quarantine: entries that were moved out of the log because an earlier record is lost.
 //!
-//! Entries after a lost tail record may build on its events. The replica moves all of them, unchanged, out of
-//! the log. It then merges them again as if a peer had sent them. Entries that build on no lost event return
-//! at once.
+//! Entries after a lost shared log record may depend on its events. The replica moves all of them out of the log
+//! unchanged, and then merges them again as if a peer had sent them. Entries that depend on no lost event return at
+//! once.
 //!
-//! Quarantined entries are stored in the format of tail records.
+//! Quarantined entries are stored in the format of shared log records.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -14,15 +14,15 @@ use crate::event::codec::Writer;
 use crate::name::Scope;
 use crate::store::{Batch, Order, Store, StoreError, keys, scan_around};
 
-/// Most records that one batch moves. Each takes two keys.
+/// Maximum number of records that one batch moves to quarantine.
 const MOVED_TOGETHER: usize = 64;
 
-/// A record of the tail.
+/// Summary of one stored record of the shared log, for detecting damage.
 #[derive(Debug)]
 pub(crate) struct TailRecord {
     pub(crate) key: Vec<u8>,
     pub(crate) is_readable: bool,
-    /// Whether the record before it is lost.
+    /// Whether the preceding shared log record is missing.
     pub(crate) is_behind_gap: bool,
     /// Scopes of its entries.
     pub(crate) scopes: BTreeSet<Scope>,
@@ -30,7 +30,7 @@ pub(crate) struct TailRecord {
     pub(crate) positions: Vec<u64>,
 }
 
-/// Reads all records of the tail. Costs the size of the tail.
+/// Reads and summarises every record of the shared log, including unreadable ones.
 pub(crate) fn tail_records(store: &dyn Store) -> Result<Vec<TailRecord>, StoreError> {
     let mut records = vec![];
     let mut last = None;
@@ -50,7 +50,7 @@ pub(crate) fn tail_records(store: &dyn Store) -> Result<Vec<TailRecord>, StoreEr
     Ok(records)
 }
 
-/// Quarantines the readable ones of these tail records, and deletes the others.
+/// Moves these shared log records to quarantine. Unreadable ones are deleted.
 pub(crate) fn park_tail(store: &mut dyn Store, records: &[TailRecord]) -> Result<(), StoreError> {
     for part in records.chunks(MOVED_TOGETHER) {
         let mut batch = Batch::default();
@@ -70,10 +70,10 @@ pub(crate) fn park_tail(store: &mut dyn Store, records: &[TailRecord]) -> Result
     Ok(())
 }
 
-/// Quarantines a scope's settled entries after a position, and deletes the unreadable runs.
+/// Quarantines a scope's segment entries after a position, and deletes the unreadable segments.
 ///
-/// Entries that the tail also holds are left to [`park_tail`], so no two quarantined records end with one
-/// entry.
+/// Entries that are also in the shared log are left to [`quarantine_shared_records`], so that no two quarantined
+/// records get the same key.
 pub(crate) fn park_runs(
     store: &mut dyn Store,
     scope: &Scope,
@@ -101,7 +101,7 @@ pub(crate) fn park_runs(
     }
 }
 
-/// An unreadable run.
+/// An unreadable segment.
 #[derive(Debug)]
 pub(crate) struct LostRun {
     pub(crate) key: Vec<u8>,
@@ -110,7 +110,7 @@ pub(crate) struct LostRun {
     pub(crate) after: u64,
 }
 
-/// Returns the first unreadable run of each scope. Costs the size of the log.
+/// Returns the first unreadable segment of each scope. Scans the whole log.
 pub(crate) fn lost_runs(store: &dyn Store) -> Result<Vec<LostRun>, StoreError> {
     let mut lost = Vec::<LostRun>::new();
     let mut last = None;

@@ -1,8 +1,8 @@
-//! Reads runs that may be damaged, and inserts recovered records into the log.
+//! Reads segments that may be damaged, and inserts recovered records into the log.
 //!
-//! A recovered record must precede the records that depend on it. The replica therefore rewrites the scope's
-//! log from that place on, under new positions, and then deletes the old runs. A mark in the store records
-//! the progress. The next opening of the log finishes or undoes an interrupted rewrite.
+//! A recovered record must precede the records that depend on it. The replica therefore rewrites the scope's log from
+//! that point on, under new positions, and then deletes the old segments. A marker in the store records the progress,
+//! so that reopening the log finishes or rolls back an interrupted rewrite.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -13,14 +13,14 @@ use crate::event::codec::{Reader, Writer};
 use crate::name::Scope;
 use crate::store::{BATCH_KEYS_MAX, Batch, Order, Store, StoreError, keys, scan_around};
 
-/// A part of a scope's stored log, including its unreadable runs.
+/// One page of a scope's stored log, together with the unreadable segments in it.
 #[derive(Debug, Default)]
 pub(crate) struct Stretch {
     /// The entries, in log order.
     pub(crate) entries: Vec<Entry>,
-    /// Keys of the unreadable runs.
+    /// Store keys of the unreadable segments.
     pub(crate) unreadable: Vec<Vec<u8>>,
-    /// Bytes of the runs and entries that were read.
+    /// Number of bytes of segments and entries that were read.
     pub(crate) bytes: usize,
     /// The position to continue from.
     pub(crate) next: u64,
@@ -28,18 +28,18 @@ pub(crate) struct Stretch {
     pub(crate) end: bool,
 }
 
-/// Consecutive readable runs of a scope, few enough to be replaced in one batch.
+/// Consecutive readable segments of a scope, few enough to be replaced in one batch.
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     keys: Vec<Vec<u8>>,
     /// The entries, in log order.
     pub(crate) entries: Vec<Entry>,
-    /// The position to continue from, or `None` after the last run.
+    /// The position to continue from, or `None` after the last segment.
     pub(crate) next: Option<u64>,
 }
 
 impl Segments {
-    /// Adds to a batch the replacement of these runs by entries at some of their positions.
+    /// Adds to `batch` the writes that replace these segments with `entries`, which must reuse their positions.
     pub(crate) fn replace(
         &self,
         scope: &Scope,
@@ -51,27 +51,27 @@ impl Segments {
     }
 }
 
-/// Encoded records that replace one entry or follow the last one, each with its number of positions.
+/// Encoded records that replace one entry or follow the last one, each with the number of positions that it occupies.
 pub(crate) type Placed = Vec<(Arc<[u8]>, u64)>;
 
-/// Receives the key of a run, with its bytes and entries if the run is readable.
+/// Callback that receives a segment's key and, if the segment is readable, its bytes and entries.
 pub(super) type VisitRun<'a> = dyn FnMut(&[u8], Option<(&[u8], Vec<Entry>)>) -> ControlFlow<()> + 'a;
 
-/// The key of a scope's record, and a function that encodes the record for a settled position.
+/// The store key of a scope's metadata record, and a function that encodes that record for a given flushed position.
 pub(crate) type ScopeRecord<'a> = (&'a [u8], &'a dyn Fn(u64) -> Result<Vec<u8>, StoreError>);
 
 impl Log {
-    /// Returns the scopes with unreadable runs since the last call.
+    /// Returns and clears the set of scopes in which reads have skipped an unreadable segment.
     pub(crate) fn take_suspects(&mut self) -> BTreeSet<Scope> {
         std::mem::take(self.suspects.get_mut())
     }
 
-    /// Returns whether a read has skipped an unreadable run of a scope since the suspects were last taken.
+    /// Returns whether a read has skipped an unreadable segment of a scope since the last `take_suspects`.
     pub(crate) fn is_suspect(&self, scope: &Scope) -> bool {
         self.suspects.borrow().contains(scope)
     }
 
-    /// Reads the next runs that end after a position. An unreadable run ends the part, and is skipped.
+    /// Reads the next batch of segments that end after a position. It stops at an unreadable segment, and skips it.
     pub(crate) fn segments(&self, scope: &Scope, after: u64) -> Result<Segments, StoreError> {
         let (mut read, mut bytes) = (Segments::default(), 0);
         let range = (keys::run(scope, after.saturating_add(1)), keys::runs_in(scope).1);
@@ -87,7 +87,7 @@ impl Log {
         Ok(Segments { next: read.next.filter(|_| flow.is_break()), ..read })
     }
 
-    /// Returns the first scope after `last` that has runs, or `None`.
+    /// Returns the first scope after `last`, in key order, that has segments.
     pub(crate) fn scope_behind(&self, last: Option<&Scope>) -> Result<Option<Scope>, StoreError> {
         let start = last.map_or_else(|| keys::all_runs().0, |last| keys::runs_in(last).1);
         let mut found = None;
@@ -99,8 +99,7 @@ impl Log {
         Ok(found)
     }
 
-    /// Visits the runs between two keys. An unreadable run comes without entries, and its scope becomes a
-    /// suspect.
+    /// Visits the segments in a key range. An unreadable one is passed without entries, and marks its scope as suspect.
     pub(super) fn scan_runs(
         &self,
         scope: &Scope,
@@ -111,20 +110,20 @@ impl Log {
         scan_around(&self.store, range, order, &mut |key, value| {
             let run = value.and_then(|value| Some((value, decode_run(value).ok()?)));
             if run.is_none() && self.suspects.borrow_mut().insert(scope.clone()) {
-                tracing::error!(%scope, position = keys::position(key), "a run of the log cannot be read");
+                tracing::error!(%scope, position = keys::position(key), "a segment of the log is unreadable and was skipped");
             }
             visit(key, run)
         })
     }
 
-    /// Reads a scope's stored log after a position: about `bytes_max` bytes, and at least one run or entry.
+    /// Reads about `bytes_max` bytes of a scope's stored log after a position, and at least one segment or entry.
     ///
-    /// Unsettled entries come from memory.
+    /// Unflushed entries come from memory.
     pub(crate) fn inspect(&self, scope: &Scope, after: u64, bytes_max: usize) -> Result<Stretch, StoreError> {
         self.read_runs(scope, after, after, bytes_max)
     }
 
-    /// Reads all runs that end after `after`, and keeps their entries after `beyond`.
+    /// Reads up to about `bytes_max` from the segments that end after `after`, keeping their entries after `beyond`.
     fn read_runs(
         &self,
         scope: &Scope,
@@ -162,7 +161,7 @@ impl Log {
         Ok(read)
     }
 
-    /// Deletes the runs that a second attempt cannot read either, and returns their number.
+    /// Retries reading these segments, deletes those that are still unreadable, and returns their number.
     pub(crate) fn drop_unreadable(&mut self, keys: &[Vec<u8>]) -> Result<u64, StoreError> {
         let mut dropped = 0;
         for key in keys {
@@ -181,11 +180,11 @@ impl Log {
         Ok(dropped)
     }
 
-    /// Rewrites a scope's log from the first run that ends after `after`, and makes the result durable.
+    /// Durably rewrites a scope's log under new positions, from the first segment that ends after `after`.
     ///
-    /// `arrange` returns the records that replace an entry. A final call with `None` returns the records
-    /// after the last one. `scope_record` encodes the scope's record for the new settled position, which this
-    /// function returns. The scope must have no tail, and the log must have no staged entries.
+    /// `arrange` returns the records that replace an entry, and is finally called with `None` for records to append.
+    /// `scope_record` encodes the scope's metadata for the new flushed position, which is returned. The scope must have
+    /// no unflushed entries, and the log no staged ones.
     pub(crate) fn write_anew(
         &mut self,
         scope: &Scope,
@@ -193,7 +192,7 @@ impl Log {
         arrange: &mut dyn FnMut(Option<Entry>) -> Placed,
         scope_record: ScopeRecord<'_>,
     ) -> Result<u64, StoreError> {
-        assert!(self.staged.is_empty() && !self.tail.contains_key(scope), "the scope is settled");
+        assert!(self.staged.is_empty() && !self.tail.contains_key(scope), "the scope is flushed to segments and nothing is staged");
         let last_old = self.assigned;
         let mark = |is_written| Mark { after, last_old, is_written }.encode();
         let mut batch = Batch::default();
@@ -204,7 +203,7 @@ impl Log {
         let mut bytes = 0;
         loop {
             let read = self.read_runs(scope, next, 0, SETTLE_BYTES_MAX)?;
-            // New runs follow all old ones, so the read may already see them.
+            // New segments follow all old ones, so the read may already see them.
             let old = read.entries.into_iter().filter(|entry| entry.last <= last_old).map(Some);
             let end = read.end || read.next >= last_old;
             for entry in old.chain(end.then_some(None)) {
@@ -237,11 +236,11 @@ impl Log {
     }
 }
 
-/// Finishes an interrupted [`Log::write_anew`]. It deletes the old runs if the new ones are complete, else
-/// the new ones.
+/// Completes an interrupted [`EventLog::rewrite_from`]: deletes the old segments if the new ones are complete, else the
+/// new ones.
 ///
-/// If the mark is damaged, `settled` tells the two cases apart, but not where the old runs begin. The old
-/// runs then stay. Replicas read their entries twice, which does no harm.
+/// If the marker is damaged, the flushed position distinguishes the two cases, but not where the old segments begin.
+/// They are then kept, and their entries are read twice, which is harmless.
 pub(super) fn finish_insertions(
     store: &mut dyn Store,
     settled: &BTreeMap<Scope, u64>,
@@ -254,7 +253,7 @@ pub(super) fn finish_insertions(
     })?;
     for (key, mark) in marks {
         let broken =
-            || StoreError::Damaged { key: Some(key.clone()), reason: "a mark of the log".to_owned() };
+            || StoreError::Damaged { key: Some(key.clone()), reason: "invalid rewrite marker in the log".to_owned() };
         let scope = keys::REWRITE.scope(&key).ok_or_else(broken)?;
         let (start, end) = match mark {
             Some(Mark { is_written: true, after, last_old }) => {
@@ -274,7 +273,7 @@ pub(super) fn finish_insertions(
     Ok(())
 }
 
-/// Returns the last position of a scope's runs, readable or not.
+/// Returns the last position in a scope's segments, readable or not.
 pub(crate) fn last_position(store: &dyn Store, scope: &Scope) -> Result<u64, StoreError> {
     let mut last = 0;
     let _first = scan_around(store, keys::runs_in(scope), Order::Descending, &mut |key, _| {
@@ -284,9 +283,9 @@ pub(crate) fn last_position(store: &dyn Store, scope: &Scope) -> Result<u64, Sto
     Ok(last)
 }
 
-/// Returns whether a scope's runs extend beyond its settled position without a running rewrite.
+/// Returns whether a scope's segments extend beyond its flushed position although no rewrite is in progress.
 ///
-/// In that case the scope's record is outdated or lost.
+/// That means that the scope's metadata record is stale or lost.
 pub(crate) fn is_beyond(store: &dyn Store, scope: &Scope, settled: u64) -> Result<bool, StoreError> {
     let is_being_written = !matches!(store.get(&keys::REWRITE.key(scope)), Ok(None));
     Ok(!is_being_written && last_position(store, scope)? > settled)
@@ -316,7 +315,7 @@ pub(crate) fn delete_range(store: &mut dyn Store, mut start: Vec<u8>, end: &[u8]
     }
 }
 
-/// The progress of a rewrite.
+/// The stored progress of a log rewrite, for crash recovery.
 struct Mark {
     after: u64,
     last_old: u64,

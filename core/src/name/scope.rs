@@ -1,4 +1,4 @@
-//! Scopes: sets of documents that nodes hold, send and drop as a whole.
+//! Scopes: the unit of replication. Nodes store, send and evict a scope's documents as a whole.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,11 +8,11 @@ use std::sync::{Arc, LazyLock};
 
 use super::{NameError, clip, is_label};
 
-/// A set of documents that nodes hold, send and drop as a whole.
+/// The unit of replication: a set of documents that nodes store, send and evict as a whole.
 ///
-/// Scopes are the keys of nearly every table. Cloning one copies a handle, and comparing two compares two
-/// numbers. Scopes sort in the order of synchronisation: the fleet, then profiles, sites, catalog, entries and quotas.
-/// Within one of these groups they sort by a hash of the name, which is equal on every node.
+/// Scopes are the keys of nearly every table, so cloning one copies an `Arc` and comparing two usually compares
+/// integers. Scopes sort in replication order: the fleet, then profiles, sites, catalog, entries and quotas. Within
+/// each type they sort by a hash of the name, which is the same on every node.
 #[derive(Clone)]
 pub struct Scope {
     rank: Rank,
@@ -46,14 +46,14 @@ pub enum ScopeKind<'a> {
         /// The application.
         app: &'a str,
     },
-    /// One collection of a program that embeds a store.
+    /// One collection of entries of an embedded store.
     Entries {
         /// The namespace.
         namespace: &'a str,
         /// The collection.
         collection: &'a str,
     },
-    /// The content quota of a namespace, which only hubs hold.
+    /// The content quota of a namespace, which only hubs store.
     Quotas {
         /// The namespace.
         namespace: &'a str,
@@ -157,7 +157,7 @@ impl Scope {
         self.rank == Rank::Entries
     }
 
-    /// Returns whether the scope belongs to one site: its own documents, or the entries of its programs.
+    /// Returns whether the scope belongs to the given site: its own documents, or its applications' entries.
     pub fn belongs_to(&self, namespace: &str, site: &str) -> bool {
         let owner = match self.kind() {
             ScopeKind::Site { namespace, site } => Some((namespace, site)),

@@ -1,4 +1,4 @@
-//! A signal from the owner to one caller, which may be a thread or a task.
+//! A one-shot completion signal from the writer thread to one caller, which may be a thread or an async task.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,13 +7,13 @@ use std::thread::{self, Thread};
 
 use super::Stopped;
 
-/// The owner's end. If it is dropped without [`Signal::give`], the caller gets [`Stopped`].
+/// The sending end. If it is dropped without [`CompletionSender::complete`], the caller gets [`WriterStopped`].
 pub(super) struct Signal {
     shared: Arc<Mutex<Shared>>,
     outcome: Result<(), Stopped>,
 }
 
-/// The caller's end.
+/// The receiving end, on which the caller waits for its request to complete.
 pub(super) struct Signalled(Arc<Mutex<Shared>>);
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Signal {
         (Self { shared: Arc::clone(&shared), outcome: Err(Stopped) }, Signalled(shared))
     }
 
-    /// Tells the caller that its result counts.
+    /// Signals to the caller that its request succeeded.
     pub(super) fn give(mut self) {
         self.outcome = Ok(());
     }

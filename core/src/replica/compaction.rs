@@ -1,4 +1,4 @@
-//! The replica keeps its store small: it settles its log, and drops what checkpoints cover and boots that have ended.
+//! Compaction: flushes the shared log to segments, and prunes compacted events and fenced writer epochs.
 
 pub(super) mod boot_retirement;
 pub(super) mod policy;
@@ -9,18 +9,17 @@ use crate::replica::held::settling::SETTLE_SIZE;
 use crate::store::{Rewriting, StoreError};
 
 impl Replica {
-    /// The replica settles everything that it committed, unless something is staged. A node calls this on an orderly
-    /// stop.
+    /// Flushes the whole shared log to segments, unless changes are staged. A node calls this on a clean shutdown.
     ///
-    /// Costs what was committed and not settled.
+    /// The cost is proportional to the unflushed entries.
     pub fn settle(&mut self) -> Result<(), StoreError> {
         let settled = self.documents.settle();
         self.poisoned_by(settled)
     }
 
-    /// Settles everything, and drops every covered event, whether that is worth its cost or not.
+    /// Flushes the shared log and prunes every compacted event, however little space that frees.
     ///
-    /// The replica writes the log of each scope again that has any.
+    /// Rewrites the log of each scope that has such events.
     pub fn compact(&mut self) -> Result<(), StoreError> {
         self.settle()?;
         let scopes: Vec<Scope> =
@@ -28,29 +27,29 @@ impl Replica {
         scopes.iter().try_for_each(|scope| self.compact_scope(scope))
     }
 
-    /// The replica drops the covered events that a scope's log holds. Those that are not settled stay until
-    /// later.
+    /// Prunes the compacted events from a scope's segments. Those still in the shared log stay until later.
     pub fn compact_scope(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let dropped = self.documents.held.compact_scope(scope);
         self.poisoned_by(dropped)
     }
 
-    /// Settles a part of bounded size if something is left that was committed up to a position. False if not.
+    /// Flushes one bounded batch to segments if entries up to `position` are still unflushed. Returns false if none
+    /// are.
     pub fn settle_until(&mut self, position: u64) -> Result<bool, StoreError> {
         let is_left = self.documents.held.log.tail().any(|(_, entry)| entry.last <= position);
         if is_left { self.settle_some() } else { Ok(false) }
     }
 
-    /// Takes one step of writing the store again: see [`Store::rewrite`](crate::store::Store::rewrite).
+    /// Runs one step of compacting the underlying store: see [`Store::rewrite`](crate::store::Store::rewrite).
     pub fn rewrite_store(&mut self, is_wanted: bool) -> Result<Rewriting, StoreError> {
         self.documents.held.log.store_mut().rewrite(is_wanted)
     }
 
-    /// An idle node settles a part of bounded size if the tail is at least as large. Otherwise it drops cached
-    /// documents.
+    /// Does idle-time work: flushes one bounded batch if the shared log is that large, and otherwise drops document
+    /// caches.
     ///
-    /// A small tail stays. To settle it would write the records of its scopes and documents, which is a hundred times
-    /// as much. The next start reads it in a moment.
+    /// Returns whether it flushed. A small shared log stays, because flushing it would also write its scopes' and
+    /// documents' records, about a hundred times as much data, and the next start replays it quickly.
     pub fn settle_idle(&mut self) -> Result<bool, StoreError> {
         if self.documents.held.log.tail_size().reaches(SETTLE_SIZE) {
             return self.settle_some();
@@ -60,9 +59,9 @@ impl Replica {
         Ok(false)
     }
 
-    /// Settles the oldest part, of bounded size. A commit does so as well when the tail is long.
+    /// Flushes the oldest bounded batch of the shared log to segments, as a commit does when the shared log is long.
     ///
-    /// False if there was nothing to settle. The replica then drops cached documents.
+    /// Returns false, and drops cached documents, if there was nothing to flush.
     pub fn settle_some(&mut self) -> Result<bool, StoreError> {
         let settled = self.documents.settle_part(SETTLE_SIZE);
         let settled = self.poisoned_by(settled)?;

@@ -1,9 +1,9 @@
 //! Complete states: which of a replica's events a site may act on.
 //!
-//! A transfer delivers a backlog in many commits, and the states in between never existed anywhere: they may contain
-//! a change without its revert, or without the hold that preceded it. So hub events that arrive from a peer or a
-//! bundle are *provisional*. They are stored, acknowledged and relayed like any other event, but
-//! [`Replica::complete`] hides them until the replica holds a whole state of their source, described by a
+//! A transfer delivers a backlog in many commits, and the intermediate states never existed anywhere: they may contain
+//! a change without its revert, or without the hold that preceded it. Hub events that arrive from a peer or a bundle
+//! are therefore *provisional*. They are stored, acknowledged and relayed like any other event, but
+//! [`Replica::complete`] hides them until the replica stores a whole state of their source, described by a
 //! [`Watermark`], and [`Replica::confirm`] is called with it.
 //!
 //! The confirmed events are thus a merge of complete states and the node's own writes. The distinction survives a
@@ -39,7 +39,7 @@ impl Replica {
         merged
     }
 
-    /// Returns whether the replica holds a chain up to `seq`, staged or durable, or needs none of it any more.
+    /// Returns whether the replica stores a chain up to `seq`, staged or durable, or no longer needs the chain.
     pub fn has_reached(&self, scope: &Scope, chain: &ChainId, seq: u64) -> bool {
         let held = self.held();
         held.catalog.head(scope, chain).is_some_and(|head| head.seq >= seq) || held.is_past(scope, chain)
@@ -115,7 +115,7 @@ impl Replica {
             && provisional.boundary.scopes().any(|scope| scope.namespace() == Some(namespace))
     }
 
-    /// Returns the last sequence numbers of this run's own chains that have deferred writes.
+    /// Returns the last sequence numbers of this writer epoch's own chains that have deferred writes.
     pub fn deferred_writes(&self) -> &Watermark {
         &self.held().provisional.deferred
     }

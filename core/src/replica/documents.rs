@@ -1,6 +1,7 @@
-//! The replica keeps its documents equal to what their events come to.
+//! The document layer: keeps document states consistent with their events.
 //!
-//! This layer stands on [`Held`]. It executes events, and executes documents again once other events count.
+//! It sits on top of [`ReplicaStorage`]. It applies new events, and replays documents when a revocation, enrolment or
+//! fork changes which events take effect.
 
 pub(super) mod change_feed;
 pub(super) mod closings;
@@ -27,15 +28,15 @@ use crate::replica::held::settling::SETTLE_SIZE;
 use crate::replica::held::states::View;
 use crate::store::{Store, StoreError};
 
-/// The replica executes at most this many documents from one scan of their scope's log.
+/// Maximum number of documents that are rebuilt from one scan of their scope's log.
 pub(super) const REBUILT_TOGETHER: usize = 256;
 
-/// The replica keeps here its documents, and tells watches of their changes.
+/// The replica's document layer, which applies events to documents and feeds their changes to watches.
 #[derive(Debug)]
 pub(super) struct Documents<S: ?Sized = dyn Store> {
-    /// The replica has to execute these documents from all their events.
+    /// The documents that must be rebuilt from their full history.
     projection: Projection,
-    /// The replica looks for these events beyond forks.
+    /// The search for events after a fork that a revocation pins as valid.
     pub(super) named: NamedBranches,
     pub(super) feed: ChangeFeed,
     /// The last field, so that `S` may be unsized.
@@ -43,7 +44,7 @@ pub(super) struct Documents<S: ?Sized = dyn Store> {
 }
 
 impl<S: Store> Documents<S> {
-    /// The replica goes on with the walks that its store tells of.
+    /// Creates the document layer, resuming the replay passes that were persisted in the store.
     pub(super) fn new(walks: Walks, held: Held<S>) -> Self {
         let feed = ChangeFeed::new(held.log.position());
         Self { projection: Projection::new(walks), named: NamedBranches::default(), feed, held }
@@ -51,12 +52,12 @@ impl<S: Store> Documents<S> {
 }
 
 impl Documents {
-    /// The replica tells watches of no change that it made while it opened.
+    /// Clears the change feed, so that watches do not see the changes made while opening the replica.
     pub(super) fn forget_changes(&mut self) {
         self.feed.forget(self.held.log.position());
     }
 
-    /// A document's view with what the replica knows by now. `None` if the document does not exist or is deleted.
+    /// Returns a document's current view, replaying it if it is outdated. `None` if it does not exist or is deleted.
     pub(super) fn get(&self, document: &Document) -> Result<Option<View>, StoreError> {
         if self.is_outdated(document) {
             Ok(View::if_exists(document, &*self.held.load_anew(document)?, self.held.version_of(document)?))
@@ -71,7 +72,7 @@ impl Documents {
         documents: &[Document],
         visit: &mut dyn FnMut(View) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        // By scope, the next one last.
+        // The outdated documents by scope, in reverse order so that the next one is last.
         let mut outdated: BTreeMap<Scope, Vec<&Document>> = BTreeMap::new();
         for document in documents.iter().rev().filter(|document| self.is_outdated(document)) {
             outdated.entry(document.scope()).or_default().push(document);
@@ -95,7 +96,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica settles everything that it committed, unless something is staged.
+    /// Flushes the whole shared log to segments, unless changes are staged.
     pub(super) fn settle(&mut self) -> Result<(), StoreError> {
         let all = Size { events: u64::MAX, bytes: usize::MAX };
         loop {
@@ -105,9 +106,9 @@ impl Documents {
         }
     }
 
-    /// The replica keeps the tail short after a commit of `committed`.
+    /// Flushes part of the shared log to segments if it is too long after a commit of size `committed`.
     ///
-    /// It settles at least [`SETTLE_SIZE`], and twice what it committed. So the tail shrinks.
+    /// It flushes at least [`FLUSH_BATCH_SIZE`] and at least twice what was committed, so that the shared log shrinks.
     pub(super) fn settle_after(&mut self, committed: Size) -> Result<(), StoreError> {
         if self.held.log.is_tail_long(self.held.catalog.dirty_documents() + self.held.entries.dirty_len()) {
             let _step = tracing::trace_span!("log").entered();
@@ -118,38 +119,38 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica settles the scopes of the oldest entries of the tail. False if it had nothing to write.
+    /// Flushes the scopes of the oldest shared log entries, about `size` in all. Returns false if it wrote nothing.
     pub(super) fn settle_part(&mut self, size: Size) -> Result<bool, StoreError> {
-        // Memory is ahead of the log by what is staged, and records must not be.
+        // In-memory state includes staged changes, and stored records must not be ahead of the log.
         if self.held.has_staged() {
             return Ok(false);
         }
-        // Before any record that says that it knows what began the walks.
+        // Persist new replay passes before any record that reflects the event that started them.
         self.store_walks(Walks::store_new)?;
         let is_settled = self.held.settle_oldest(size)?;
-        // After every document that changed on the way.
+        // Persist the passes' progress only after the documents that they changed.
         self.store_walks(Walks::store_moved)?;
         self.held.log.trim_tail()?;
         self.held.catalog.trim_states();
         Ok(is_settled)
     }
 
-    /// The replica adds a record to its log. The next commit shows that the scope grew.
+    /// Stages a record that occupies `count` positions in a scope's log, and marks the scope as changed.
     pub(super) fn stage(&mut self, scope: &Scope, places: u64, bytes: Arc<[u8]>) -> Entry {
         let entry = Entry::new(self.held.log.assign(places), places, bytes);
-        let entry = entry.expect("a record that was just encoded has a chain and a place");
+        let entry = entry.expect("a freshly encoded record has a chain and a sequence number");
         self.held.log.stage(scope.clone(), entry.clone());
         self.feed.stage_scope(scope);
         entry
     }
 
-    /// The replica has to execute a document from all its events, because of what happened at `position`.
+    /// Queues a rebuild of a document from its full history, caused by the event at `position`.
     pub(super) fn rebuild(&mut self, document: &Document, position: u64) {
         self.held.entries.catch_ups.remove(document);
         self.projection.rebuild(document.clone(), position);
     }
 
-    /// The state of a document with what the replica knows by now.
+    /// Returns a document's current state, replaying its history if the stored state is outdated.
     pub(super) fn load(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, StoreError> {
         if self.is_outdated(document) {
             self.held.load_anew(document).map(Some)
@@ -158,17 +159,19 @@ impl Documents {
         }
     }
 
-    /// The replica has yet to execute so many documents with what it knows of those who wrote them.
+    /// Returns the number of documents that still await replay after a change in their authors' validity, plus one for
+    /// a pending trim.
     pub(super) fn outdated(&self) -> usize {
         self.projection.walks.outdated(&self.held.catalog) + usize::from(self.is_trimming())
     }
 
-    /// The replica has not executed a document yet with what it knows of those who wrote it.
+    /// Returns whether a document's stored state predates a change in the validity of its events, and so needs a
+    /// replay.
     pub(super) fn is_outdated(&self, document: &Document) -> bool {
         self.projection.is_outdated(&self.held, document)
     }
 
-    /// The replica shows peers and watches what it staged. Returns the scopes that grew.
+    /// Publishes the committed changes to peers and watches. Returns the scopes that gained records.
     pub(super) fn publish(&mut self) -> BTreeSet<Scope> {
         let catalog = &mut self.held.catalog;
         self.feed.publish(|scope| catalog.commit(scope))

@@ -1,6 +1,6 @@
-//! The replica keeps here the events that it holds, and what they say of scopes, documents and keys.
+//! The storage layer: the stored events, and the metadata on scopes, documents and keys that is derived from them.
 //!
-//! This is the lowest layer of a replica. It reads documents as the replica last executed them, and executes none.
+//! This is the lowest layer of a replica. It returns documents as they were last applied, and applies no events itself.
 
 pub(super) mod catalog;
 pub(super) mod damage;
@@ -33,7 +33,7 @@ use crate::replica::held::signer::{OWN, Signer};
 use crate::replica::held::trims::Trims;
 use crate::store::{Batch, Store, StoreError, keys};
 
-/// The replica holds these events, and reads all else off them.
+/// The lowest layer of a replica: the event log and the metadata derived from it.
 #[derive(Debug)]
 pub(super) struct Held<S: ?Sized = dyn Store> {
     pub(super) fleet: FleetId,
@@ -44,18 +44,18 @@ pub(super) struct Held<S: ?Sized = dyn Store> {
     /// The entries of embedded stores, which the catalog does not list.
     pub(super) entries: EntryTable,
     pub(super) trims: Trims,
-    /// The replica misses these events.
+    /// Events that should be in the log but are lost or damaged.
     pub(super) missing: Missing,
     /// Events that are not yet known to belong to a complete state.
     pub(super) provisional: Provisional,
-    /// The replica signs its own events before they enter the log.
+    /// Signs local events before they enter the log.
     pub(super) signer: Signer,
     /// The last field, so that `S` may be unsized.
     pub(super) log: Log<S>,
 }
 
 impl Held {
-    /// The replica learns from the records of scopes who may write, and lists their documents by label.
+    /// Builds the in-memory indexes from the stored scope records: keys, forks, entries, labels and trims.
     pub(super) fn index(&mut self) -> Result<(), StoreError> {
         for (scope, state) in self.catalog.scopes() {
             for statement in &state.statements {
@@ -74,8 +74,7 @@ impl Held {
         self.open_trims()
     }
 
-    /// The replica adds the events of a write to the open group. It first closes a group that has no room for all of
-    /// them.
+    /// Adds the events of a local write to the open group, first signing that group if they would not all fit.
     ///
     /// Returns the position of the first event.
     pub(super) fn stage_own(&mut self, author: usize, scope: &Scope, events: &[Arc<Event>]) -> u64 {
@@ -90,30 +89,31 @@ impl Held {
         position
     }
 
-    /// The replica signs the open group and stages it.
+    /// Signs the open group of local events, if any, and stages it in the log.
     pub(super) fn close_group(&mut self) {
         if let Some((scope, entry)) = self.signer.close_group() {
             self.log.stage(scope, entry);
         }
     }
 
-    /// A chain of a scope was dropped with the site that it belonged to.
+    /// Returns whether a chain belongs to an earlier era of a scope, and so was dropped when its site was
+    /// decommissioned.
     pub(super) fn is_past(&self, scope: &Scope, chain: &ChainId) -> bool {
         let held = self.catalog.era(scope);
         held > 0 && self.era_of(scope, held, chain) < held
     }
 
-    /// The era of a scope that a chain belongs to. The replica holds the era `held`.
+    /// Returns the era that a chain belongs to, given that the scope's current era is `current_era`.
     pub(super) fn era_of(&self, scope: &Scope, held: u16, chain: &ChainId) -> u16 {
         let marked = marked_era(scope, &chain.boot);
-        // In a later era only nodes of the site write without a mark, with keys that came with it.
+        // In a later era, only the site's own nodes write without an era prefix, using keys enrolled in that era.
         let is_new = || {
             !self.authority.outlives_sites(&chain.author) && !self.authority.is_ended(&chain.author, scope)
         };
         if marked == 0 && held > 0 && is_new() { held } else { marked }
     }
 
-    /// The replica writes in a scope under this boot.
+    /// Returns the writer epoch that an author uses in a scope, which for hubs and the authority depends on its era.
     pub(super) fn boot_in(&self, scope: &Scope, author: &Author, boot: &Boot) -> Boot {
         if self.authority.outlives_sites(author) {
             site_tombstone::boot_in(scope, self.catalog.era(scope), boot)
@@ -122,7 +122,7 @@ impl Held {
         }
     }
 
-    /// The node writes in a boot later than all that the replica knows of it, even if its clock went back.
+    /// Moves this node's writer epoch after all its known epochs and fences, in case its clock went backwards.
     pub(super) fn begin_last(&mut self) {
         let author = self.signer.author(OWN);
         let known = self.catalog.scopes().map(|(_, state)| state).flat_map(|state| {
@@ -135,9 +135,9 @@ impl Held {
         }
     }
 
-    /// The replica gives out a position for documents that change because of what it knows by now.
+    /// Assigns a log position without an event, for document changes that are caused by a replay.
     ///
-    /// Watches go by positions, and so hear of the change.
+    /// Watches follow positions, so they need a new one to see such a change.
     pub(super) fn position_without_event(&mut self) -> Result<u64, StoreError> {
         // The events of a group have consecutive positions.
         self.close_group();
@@ -148,7 +148,7 @@ impl Held {
         Ok(position)
     }
 
-    /// The replica keeps what a peer sent, if it stands where the replica misses something.
+    /// Keeps a record received from a peer if it fills a range that is missing from the log.
     pub(super) fn keep_missing(&mut self, record: &Record, bytes: &[u8]) {
         if self.missing.has_faults(record.scope()) || !record.scope().is_entries() {
             let trimmed_to = self.trims.horizon(record.scope()).seq(&record.chain());
@@ -156,7 +156,7 @@ impl Held {
         }
     }
 
-    /// Decodes a record of the log, which was checked when it was taken.
+    /// Decodes a record of the log, which was validated when it was accepted.
     pub(super) fn decode(&self, bytes: &[u8]) -> Result<Record, StoreError> {
         Record::decode(self.fleet, bytes).map_err(|error| StoreError::Damaged {
             key: None,
@@ -165,7 +165,7 @@ impl Held {
     }
 }
 
-/// The replica never gives out this position or an earlier one again, not even after a restart.
+/// Adds to `batch` the high-water mark of positions, so that none up to `position` is reused after a restart.
 pub(super) fn keep_position(batch: &mut Batch, position: u64) {
     batch.put(keys::POSITION.to_vec(), position.to_be_bytes().to_vec());
 }

@@ -44,7 +44,7 @@ pub struct Group {
 /// One position in a group: an event, or only its id if the event was dropped from this copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Item {
-    /// An event.
+    /// The full event.
     Event(Arc<Event>),
     /// The id of an event that this copy lacks.
     Missing(EventId),

@@ -1,12 +1,12 @@
-//! Closing boots that have ended, so that nothing grows with the number of starts of a site's nodes.
+//! Fences a node's old writer epochs, so that no state grows with the number of restarts of a site's nodes.
 //!
-//! A node closes its own old boots when there are many of them. [`Replica::close_boots`] first writes checkpoints of
-//! the documents that rest on them, then the closing. A replica that is told of a closing takes it once it loses
-//! nothing of these boots by that.
+//! A node fences its own epochs when it has many. [`Replica::fence_old_epochs`] first checkpoints the documents that
+//! depend on them, then writes the fence. A replica that receives a fence applies it once it would lose nothing of
+//! those epochs.
 //!
-//! Something may still be uncovered when everything came that the author of the closing held. Then a copy of the node
-//! wrote it, which the author has not heard. That counts no more from then on. The copy writes again what stands of it,
-//! in a younger boot.
+//! Events may remain uncompacted even after everything that the fence's author stored has arrived. A clone of the node
+//! wrote those without the author seeing them, and the fence invalidates them. The clone rewrites their surviving
+//! values in a newer epoch.
 
 use crate::event::ChainId;
 use crate::event::record::Record;
@@ -16,18 +16,17 @@ use crate::replica::Replica;
 use crate::replica::held::catalog::is_closed_by;
 use crate::replica::write::WriteError;
 
-/// Most checkpoints that one call of [`Replica::close_boots`] writes, some milliseconds' work.
+/// Maximum number of checkpoints per call of [`Replica::fence_old_epochs`], which is a few milliseconds of work.
 const CHECKPOINTS_AT_ONCE: usize = 32;
 
-/// How many of its boots a node keeps open in a site's scope.
+/// How many of its writer epochs a node leaves unfenced in a site's scope.
 ///
-/// A copy of the node that is cut off loses nothing as long as the original is started no more often than that
-/// meanwhile.
+/// A partitioned clone of the node loses nothing as long as the original restarts no more often than that meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClosingPolicy {
-    /// Boots beyond which the oldest are closed.
+    /// Number of unfenced writer epochs above which the oldest are fenced.
     pub boots_max: usize,
-    /// Boots that stay open then.
+    /// Number of most recent writer epochs that stay unfenced then.
     pub boots_kept: usize,
 }
 
@@ -38,11 +37,13 @@ impl Default for ClosingPolicy {
 }
 
 impl Replica {
-    /// Closes the oldest of this node's boots in a site's scope if there are more than `policy` wants. Whether there
-    /// is more to do, so that it has to be called again: it writes a few checkpoints at a time. Once a start is
-    /// enough. Staged until [`Replica::commit`].
+    /// Fences this node's oldest writer epochs in a site's scope if there are more than `policy` allows.
     ///
-    /// The node first has to fetch what peers hold of it and its own disk does not. The closing would drop that too.
+    /// Writes a few checkpoints per call, and returns true if it must be called again. Running it once per start is
+    /// enough. The changes are staged until [`Replica::commit`].
+    ///
+    /// The node must first fetch any of its own events that peers store and its disk lacks, or the fence would drop
+    /// them.
     pub fn close_boots(
         &mut self,
         scope: &Scope,
@@ -52,7 +53,7 @@ impl Replica {
         self.check_writable()?;
         let author = self.author();
         let Some(mut before_ms) = self.boots_end(scope, policy) else { return Ok(false) };
-        // What cannot be read is covered by nothing, and peers may have it: it is fetched first.
+        // A checkpoint would omit unreadable events, which peers may still have, so they must be repaired first.
         let scrubbed = self.integrity.scrub_scope(&mut self.documents, scope);
         self.poisoned_by(scrubbed)?;
         if self.documents.held.missing.has_faults(scope) {
@@ -64,9 +65,9 @@ impl Replica {
                 return Ok(true);
             }
             match self.checkpoint(&document, time_ms) {
-                // What never had an effect is not kept.
+                // A document on which no event ever took effect needs no checkpoint.
                 Ok(checkpoint) => written += usize::from(checkpoint.is_some()),
-                // Too large for one: what it rests on stays open.
+                // The document is too large for a checkpoint, so the epochs that it depends on stay unfenced.
                 Err(WriteError::Checkpoint(_)) => {
                     let needed_ms = state.uncovered_before(&author, before_ms).unwrap_or(before_ms);
                     before_ms = before_ms.min(needed_ms);
@@ -95,7 +96,8 @@ impl Replica {
         Ok(false)
     }
 
-    /// The node should close its boots from before this time in a scope. `None` if the policy wants none closed.
+    /// Returns the time before which this node should fence its writer epochs in a scope, or `None` if it has few
+    /// enough.
     fn boots_end(&self, scope: &Scope, policy: ClosingPolicy) -> Option<u64> {
         let own = self
             .held()
@@ -111,9 +113,9 @@ impl Replica {
         (started.len() > policy.boots_max).then_some(before_ms)
     }
 
-    /// This node has closed its boots from before this time in a scope, in milliseconds since 1970.
+    /// Returns the time before which this node has fenced its writer epochs in a scope, in milliseconds since 1970.
     ///
-    /// It is 0 if the node has closed none.
+    /// It is 0 if the node has fenced none.
     pub fn closed_before(&self, scope: &Scope) -> u64 {
         self.held().catalog.scope(scope).map_or(0, |state| state.vector.closed_before(&self.author()))
     }

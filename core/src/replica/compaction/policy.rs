@@ -1,21 +1,21 @@
-//! How much history a site keeps of what it says of itself.
+//! Decides when to checkpoint the documents that a site writes about itself.
 //!
-//! A document's state counts the events that no checkpoint covers. So this costs no look into the log.
+//! A document's state tracks the size of its uncompacted events, so the decision needs no log read.
 
 use crate::document::DocumentState;
 use crate::name::Document;
 use crate::replica::Replica;
 use crate::store::StoreError;
 
-/// How much history of a document is kept before a checkpoint takes its place.
+/// How much history a document may accumulate before a checkpoint replaces it.
 ///
-/// The history between two checkpoints is at least twice the document, so that checkpoints of a large document
-/// that changes little are not most of what is written.
+/// The history must also be at least twice the document's size, so that checkpoints of a large document with small
+/// changes do not dominate the writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointPolicy {
-    /// Events of one document.
+    /// Number of uncompacted events of one document at which a checkpoint is due.
     pub events_max: u64,
-    /// Bytes of the events of one document.
+    /// Size in bytes of one document's uncompacted events at which a checkpoint is due.
     pub bytes_max: u64,
 }
 
@@ -29,18 +29,19 @@ impl CheckpointPolicy {
     fn is_due(self, state: &DocumentState) -> bool {
         let kept = state.kept();
         let much = kept.events >= self.events_max || kept.bytes >= self.bytes_max;
-        // The newest checkpoint counts as well, so that one event more than it is not much already.
+        // The latest checkpoint counts as an event, and on its own must not trigger another.
         much && kept.events > 1 && kept.bytes >= state.bytes().saturating_mul(STATES_BETWEEN)
     }
 }
 
-/// How many times a document its history is before a checkpoint is worth its bytes.
+/// Minimum ratio of a document's history size to its state size for a checkpoint to be worthwhile.
 const STATES_BETWEEN: u64 = 2;
 
 impl Replica {
-    /// Whether this node should write a checkpoint of a document now: the document is the site's own, the policy
-    /// says so, and the last who wrote it is this node, so that not all nodes of a site do the same. Costs the
-    /// document's state, which is in memory if it has just been written.
+    /// Returns whether this node should checkpoint a document now.
+    ///
+    /// That requires a site-written document, a history beyond the policy's limits, and that this node wrote it last,
+    /// so that a site's nodes do not all checkpoint it. Loads the document's state, which is cached after a write.
     pub fn is_checkpoint_due(
         &self,
         document: &Document,

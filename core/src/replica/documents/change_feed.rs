@@ -1,7 +1,6 @@
-//! The replica tells watches which documents changed, and its owner which scopes grew.
+//! The change feed: which documents changed, for watches, and which scopes changed, for replication.
 //!
-//! The replica stages a change together with its event. The commit that makes the event durable shows the
-//! change.
+//! A change is staged together with its event, and published by the commit that makes the event durable.
 
 use crate::name::Scope;
 use crate::replica::held::catalog::Change;
@@ -9,35 +8,34 @@ use crate::replica::held::catalog::scope::Durable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-/// The replica keeps this many changes for watches.
+/// Number of recent changes that are retained for watches.
 const CHANGES_MAX: usize = 16_384;
 
-/// The replica has dropped some of the changes that a watch asks for. List the documents and watch from
-/// there.
+/// A watch asked for changes that are no longer retained. List the documents again and watch from that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("changes after position {after} are not kept any more; the oldest kept follow {oldest}")]
 pub struct Expired {
-    /// What was asked for.
+    /// The position after which the watch asked for changes.
     pub after: u64,
-    /// The oldest position that can be asked for.
+    /// The oldest position from which a watch can still resume.
     pub oldest: u64,
 }
 
-/// The replica keeps here what its commits have shown, and what its next commit shows.
+/// A bounded buffer of committed document changes for watches, and the changes staged for the next commit.
 #[derive(Debug)]
 pub(in crate::replica) struct ChangeFeed {
-    /// Watches can ask for these changes, oldest first.
+    /// Committed changes that watches can read, oldest first.
     shown: VecDeque<Change>,
-    /// The replica has dropped the changes up to this position.
+    /// Position up to which changes have been dropped from the buffer.
     dropped_to: u64,
     staged: Vec<Change>,
     staged_scopes: BTreeSet<Scope>,
-    /// The last commit replaced this.
+    /// The previous durable state of each scope that the last commit changed.
     replaced: BTreeMap<Scope, Durable>,
 }
 
 impl ChangeFeed {
-    /// The replica tells of no change up to `position`.
+    /// Creates an empty feed from which watches can resume at `position` or later.
     pub(in crate::replica) fn new(position: u64) -> Self {
         Self {
             shown: VecDeque::new(),
@@ -48,12 +46,13 @@ impl ChangeFeed {
         }
     }
 
-    /// The replica stages a change of a document.
+    /// Stages a document change for the next commit.
     pub(in crate::replica) fn stage(&mut self, change: Change) {
         self.staged.push(change);
     }
 
-    /// The replica stages what another event of the last staged write changed. Watches see one change.
+    /// Stages the change from a further event of a split write, merging it with the previous one so that watches see
+    /// one change.
     pub(in crate::replica) fn stage_more(&mut self, mut change: Change) {
         if let Some(before) = self.staged.pop_if(|before| before.document == change.document) {
             change.created |= before.created;
@@ -69,26 +68,26 @@ impl ChangeFeed {
         }
     }
 
-    /// The replica stages that a scope grew.
+    /// Marks a scope as changed by the next commit.
     pub(in crate::replica) fn stage_scope(&mut self, scope: &Scope) {
         if !self.staged_scopes.contains(scope) {
             self.staged_scopes.insert(scope.clone());
         }
     }
 
-    /// The next commit shows that these scopes grew.
+    /// Returns the scopes that the next commit changes.
     pub(in crate::replica) fn staged_scopes(&self) -> &BTreeSet<Scope> {
         &self.staged_scopes
     }
 
-    /// The next commit has something to show.
+    /// Returns whether the next commit has any document or scope change to publish.
     pub(in crate::replica) fn has_staged(&self) -> bool {
         !self.staged_scopes.is_empty() || !self.staged.is_empty()
     }
 
-    /// The replica shows what it staged. Returns the scopes that grew.
+    /// Publishes the staged changes to watches, and returns the changed scopes.
     ///
-    /// `commit` makes what is staged of a scope the durable state, and returns the one before.
+    /// `commit` promotes a scope's staged state to its durable state, and returns the previous one.
     pub(in crate::replica) fn publish(
         &mut self,
         mut commit: impl FnMut(&Scope) -> Option<Durable>,
@@ -96,7 +95,7 @@ impl ChangeFeed {
         let scopes = std::mem::take(&mut self.staged_scopes);
         self.replaced = scopes.iter().filter_map(|scope| Some((scope.clone(), commit(scope)?))).collect();
         let mut changes = std::mem::take(&mut self.staged);
-        // Watches have passed earlier positions. A change there comes from a repair, and is no news.
+        // Watches have already passed earlier positions. A change there comes from a repair and must not be repeated.
         let told = self.shown.back().map_or(self.dropped_to, |last| last.position);
         changes.retain(|change| change.position > told);
         changes.sort_by_key(|change| change.position);
@@ -109,19 +108,19 @@ impl ChangeFeed {
         scopes
     }
 
-    /// The replica drops all that it has shown, up to `position`.
+    /// Drops all published changes. Watches can then resume only from `position` or later.
     pub(in crate::replica) fn forget(&mut self, position: u64) {
         self.replaced.clear();
         self.shown.clear();
         self.dropped_to = position;
     }
 
-    /// The last commit replaced this durable state of a scope. `None` if the commit did not change the scope.
+    /// Returns a scope's durable state before the last commit, or `None` if that commit did not change the scope.
     pub(in crate::replica) fn before(&self, scope: &Scope) -> Option<&Durable> {
         self.replaced.get(scope)
     }
 
-    /// Commits have shown these changes after a position, oldest first.
+    /// Iterates over the committed changes after a position, oldest first.
     pub(in crate::replica) fn after(&self, after: u64) -> Result<impl Iterator<Item = &Change>, Expired> {
         if after < self.dropped_to {
             return Err(Expired { after, oldest: self.dropped_to });
@@ -130,7 +129,7 @@ impl ChangeFeed {
         Ok(self.shown.range((Bound::Included(start), Bound::Unbounded)))
     }
 
-    /// The replica made these changes after a position. The staged ones come last.
+    /// Iterates over the committed changes after a position, followed by the staged ones.
     pub(in crate::replica) fn after_with_staged(
         &self,
         after: u64,

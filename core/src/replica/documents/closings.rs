@@ -1,4 +1,4 @@
-//! The replica learns that an author closed boots, and what that takes from documents.
+//! Applies epoch fences to the document layer, and finds the documents that would lose writes to one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use crate::replica::documents::Documents;
 use crate::replica::held::catalog::is_closed_by;
 use crate::store::StoreError;
 
-/// A document in which a boot wrote something that no checkpoint covers.
+/// A document, with its state, that has uncompacted events from writer epochs that are about to be fenced.
 pub(in crate::replica) type Uncovered = (Document, Arc<DocumentState>);
 
 impl Documents {
-    /// The documents that lose something if an author closes its boots from before a time.
+    /// Returns the documents with uncompacted events from an author's writer epochs before `before_ms`.
     ///
-    /// Costs the site's documents if there is such a boot.
+    /// If the author has such an epoch, this loads all site-written documents of the scope.
     pub(in crate::replica) fn uncovered_by(
         &self,
         scope: &Scope,
@@ -35,7 +35,7 @@ impl Documents {
                 Ok(Some(found)) if found.uncovered_before(author, before_ms).is_some() => {
                     uncovered.push((document, found));
                 }
-                // The replica makes a document that it cannot read from what is there then.
+                // A damaged document is rebuilt later from the events that remain.
                 Ok(_) | Err(StoreError::Damaged { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -43,7 +43,7 @@ impl Documents {
         Ok(uncovered)
     }
 
-    /// An author closed boots. What they said counts no more.
+    /// Applies an epoch fence: drops the fenced chains, and rebuilds the scope's documents if any are affected.
     pub(in crate::replica) fn learn_closing(
         &mut self,
         closing: &Closing,
@@ -66,7 +66,9 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica puts closings back into a scope's log that a scrub did not meet there. The scrub knew of `vector`.
+    /// Appends again the epoch fences that a scrub did not find in a scope's log.
+    ///
+    /// `vector` is the version vector that the scrub checked, and `met` the authors whose fences it found.
     pub(in crate::replica) fn restore_closings(
         &mut self,
         scope: &Scope,
@@ -83,7 +85,7 @@ impl Documents {
             self.held.close_group();
         }
         for bytes in lost {
-            tracing::error!(%scope, "a closing is missing from the store and put back");
+            tracing::error!(%scope, "an epoch fence is missing from the log; restoring it");
             self.stage(scope, 1, bytes);
         }
     }

@@ -16,7 +16,7 @@ use crate::replica::held::entries::{EntryRecord, NameRange};
 use crate::replica::held::history::HistoryEntry;
 use crate::store::{Order, StoreError};
 
-/// Most changed entries in memory during a replay of a whole scope.
+/// Maximum number of dirty entries in memory during a replay of a whole scope.
 const REPLAYED_DIRTY_MAX: usize = 2_048;
 
 impl Documents {
@@ -87,7 +87,7 @@ impl Documents {
         if may_apply && state.apply(event, effect).is_ok() {
             return Ok(true);
         }
-        // Without heads the entry has lost its record, or the events on which this one depends.
+        // An entry without heads has lost its record, or the events on which this one depends.
         if has_forks || !is_regular || state.heads().is_empty() || state.needs_rebuild_for(event, effect) {
             return Ok(false);
         }
@@ -111,7 +111,7 @@ impl Documents {
         Ok(is_applied)
     }
 
-    /// Walks an entry's events backwards until it has all that are concurrent with a new one.
+    /// Scans an entry's events backwards to build a causal window over all that are concurrent with `event`.
     fn find_window(
         &self,
         scope: &Scope,
@@ -130,7 +130,8 @@ impl Documents {
         Ok(if is_before_snapshot { None } else { search.finish() })
     }
 
-    /// Takes an entry's state from its replay, because of the event at `position`. Returns false if it has none.
+    /// Refreshes an entry's state from its cached replay, as a change at `position`. Returns false if no replay is
+    /// usable.
     pub(super) fn rebuild_from_replay(
         &mut self,
         document: &Document,
@@ -151,7 +152,7 @@ impl Documents {
         Ok(true)
     }
 
-    /// Rebuilds an entry from its history, because of what happened at `position`.
+    /// Rebuilds an entry from its history, and reports the change to watches at `position`.
     pub(super) fn rebuild_entry(
         &mut self,
         document: &Document,
@@ -168,7 +169,7 @@ impl Documents {
             return Ok(());
         };
         let before = before.unwrap_or_default();
-        // A snapshot changes nothing that was shown before, and so keeps the version.
+        // A snapshot changes no visible value, and so keeps the entry's version.
         let mut new = history.iter().filter(|row| row.position > before.version).peekable();
         if new.peek().is_some()
             && new.all(|row| row.event.is_snapshot())
@@ -188,7 +189,8 @@ impl Documents {
         Ok(())
     }
 
-    /// Rebuilds an entry that may not have changed. If it shows something else, watches see that at `position`.
+    /// Rebuilds an entry that may be unchanged. If its content differs, watches see that at `position`, allocated on
+    /// demand.
     pub(super) fn reexecute_entry(
         &mut self,
         document: &Document,
@@ -216,7 +218,8 @@ impl Documents {
         self.held.replace_entry(document, record)
     }
 
-    /// Rebuilds entries from a scan of the log, which also resets their index. Returns how many.
+    /// Rebuilds entries with stale or lost records from a log scan, which also resets their index. Returns their
+    /// number.
     pub(in crate::replica) fn mend_entries(
         &mut self,
         scope: &Scope,
@@ -234,7 +237,7 @@ impl Documents {
         Ok(stale.len() as u64)
     }
 
-    /// Returns whether a trim has work to do, other than its walk through the entries.
+    /// Returns whether a trim has pending work, other than its replay pass over the entries.
     pub(super) fn is_trimming(&self) -> bool {
         self.held.trim_to_activate().or(self.held.trim_to_continue()).is_some()
     }
@@ -254,7 +257,7 @@ impl Documents {
         self.settle()?;
         let position = self.held.position_without_event()?;
         self.projection.outdate_scope(&scope, position);
-        // The walk is stored first, because nothing repeats it once the trim is active.
+        // Persist the replay pass first, because nothing would restart it once the trim is active.
         self.store_walks(Walks::store_new)?;
         // The next commit then makes the position and the activation durable.
         self.feed.stage_scope(&scope);
@@ -289,7 +292,7 @@ impl Documents {
         Ok(())
     }
 
-    /// Returns whether an entry's record equals what its events make it, or is known to be outdated.
+    /// Returns whether an entry's stored record matches a replay of its events, or is already marked as outdated.
     pub(in crate::replica) fn is_entry_sound(&self, document: &Document) -> Result<bool, StoreError> {
         if self.is_outdated(document) {
             return Ok(true);
@@ -329,7 +332,8 @@ impl Documents {
         }
     }
 
-    /// Returns the record that a history makes, with its replay if it is trimmed, or logs why the entry stays as it was.
+    /// Builds an entry's record from its history, with the replay state if the scope is trimmed. On failure, logs and
+    /// returns `None`.
     fn replayed_entry(
         &self,
         document: &Document,
@@ -340,7 +344,7 @@ impl Documents {
             before.state.heads().iter().all(|head| history.iter().any(|row| row.event.id() == *head))
         };
         if self.held.has_holes(&document.scope()) && !before.is_some_and(has_heads) {
-            tracing::error!(%document, "the last events of an entry may be lost; it stays as it was");
+            tracing::error!(%document, "the latest events of an entry may be lost; keeping its previous state");
             return None;
         }
         let events = history.iter().map(|row| (&*row.event, row.effect));
@@ -358,7 +362,7 @@ impl Documents {
                 Some((EntryRecord { is_irregular, ..record }, replay))
             }
             Err(error) => {
-                tracing::error!(%document, %error, "an entry cannot be rebuilt; it stays as it was");
+                tracing::error!(%document, %error, "cannot rebuild an entry; keeping its previous state");
                 None
             }
         }
@@ -375,7 +379,7 @@ fn change_of(document: &Document, was_live: bool, record: &EntryRecord) -> Chang
     }
 }
 
-/// Returns whether no event stands before one of its dependencies.
+/// Returns whether a history is in causal order: no event precedes one of its dependencies.
 fn is_causal(history: &[HistoryEntry]) -> bool {
     let mut needed: BTreeSet<&EventId> = BTreeSet::new();
     history.iter().all(|row| {

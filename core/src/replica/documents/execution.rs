@@ -1,4 +1,4 @@
-//! The replica executes events: each one as it enters the set, or all of a document again.
+//! Applies events to documents: incrementally as they arrive, or by rebuilding from the full history.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::replica::held::history::HistoryEntry;
 use crate::store::StoreError;
 
 impl Documents {
-    /// The replica has to execute every document of a scope from all its events.
+    /// Queues a rebuild of every document in a scope.
     pub(super) fn rebuild_scope(&mut self, scope: &Scope) {
         let position = self.held.log.assigned();
         if scope.is_entries() {
@@ -22,9 +22,9 @@ impl Documents {
         self.projection.rebuild_each(state.listed(scope).map(|(document, _)| (document, position)));
     }
 
-    /// The replica executes an event that entered the set at `position`.
+    /// Applies an event that entered the log at `position` to its document.
     ///
-    /// It leaves some documents to [`Documents::rebuild_documents`].
+    /// If it cannot be applied in place, the document is queued for [`DocumentLayer::rebuild_documents`].
     pub(in crate::replica) fn execute(
         &mut self,
         event: &Arc<Event>,
@@ -44,7 +44,7 @@ impl Documents {
             self.projection.rebuild(document.clone(), position);
             return Ok(());
         }
-        // The event changes the state in place, as nothing else shares it.
+        // Taking the state out of the cache leaves it unshared, so the event is applied without a copy.
         let mut state = match self.held.catalog.take_state(document) {
             Some(state) => state,
             None => match self.load(document) {
@@ -66,7 +66,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica adds a write of its own to the set. Its events share a group. Returns the first one's id.
+    /// Stages and applies the events of one local write, which share a group. Returns the first event's id.
     pub(in crate::replica) fn append(
         &mut self,
         author: usize,
@@ -85,10 +85,9 @@ impl Documents {
         Ok(events[0].id())
     }
 
-    /// The replica executes documents from all their events: those that need it at once, and some outdated
-    /// ones.
+    /// Runs all queued rebuilds, then starts replaying outdated documents.
     ///
-    /// A document that the replica cannot execute stays as it was. The replica logs an error and goes on.
+    /// A document that cannot be rebuilt keeps its previous state, and the error is logged.
     pub(in crate::replica) fn rebuild_documents(&mut self) -> Result<(), StoreError> {
         self.look_up_named()?;
         while let Some((scope, queued)) = self.projection.next_rebuilds() {
@@ -122,7 +121,7 @@ impl Documents {
         match DocumentState::rebuild_from(self.held.catalog.past(document), events) {
             Ok(state) => self.project_rebuilt(document, Arc::new(state), position),
             Err(error) => {
-                tracing::error!(%document, %error, "a document cannot be executed; it stays as it was");
+                tracing::error!(%document, %error, "cannot rebuild a document; keeping its previous state");
                 match self.held.load_executed(document) {
                     Ok(state) => self.project_rebuilt(document, state.unwrap_or_default(), position),
                     Err(StoreError::Damaged { .. }) => {}
@@ -133,7 +132,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica drops every projection and executes all documents from their events, which gives the same.
+    /// Discards all document states and rebuilds them from their events, which must give the same result.
     pub(in crate::replica) fn rebuild_all(&mut self) -> Result<(), StoreError> {
         for (scope, state) in self.held.catalog.scopes() {
             let listed = state.listed(scope).map(|(document, entry)| (document, entry.version));
@@ -144,7 +143,7 @@ impl Documents {
         self.rebuild_all_entries()
     }
 
-    /// The replica shows a document as an event at `position` changed it.
+    /// Records a document's state after the event at `position`, and stages the change for watches.
     fn project(&mut self, event: &Event, state: Arc<DocumentState>, position: u64) {
         self.held.trims.learn(&event.header().document, &state);
         let change = self.held.catalog.project(&event.header().document, state, position);
@@ -155,7 +154,7 @@ impl Documents {
         }
     }
 
-    /// The replica shows a document that it executed from all its events.
+    /// Records a document's state after a rebuild, and stages the change for watches.
     pub(in crate::replica) fn project_rebuilt(
         &mut self,
         document: &Document,

@@ -1,8 +1,8 @@
-//! The replica learns what an event says of keys and of what was written, and so of other events.
+//! Processes events that change the validity of other events: enrolments, revocations, forks and checkpoints.
 //!
-//! It asks [`Authority`] for the effect of an event whenever it needs it, and keeps effects only in the states of
-//! documents. So news of a key costs the documents that the key wrote, or one that rests on it. The replica executes
-//! them again in their turn: see [`super::reexecution`].
+//! The replica asks [`Authority`] for an event's effect whenever it needs it, and caches effects only in document
+//! states. A change to a key therefore affects only the documents written by that key or by keys that it enrolled.
+//! Those are replayed in the background: see [`super::reexecution`].
 
 use crate::authority::{Authority, Claim, Enrolment, Statement};
 use crate::event::{ChainId, Event};
@@ -11,11 +11,11 @@ use crate::replica::documents::Documents;
 use crate::store::StoreError;
 
 impl Documents {
-    /// A checkpoint of a document has come. It covers what the replica kept of the document until now.
+    /// Adds the size of a document's history to its scope's prunable bytes, when a checkpoint of it arrives.
     pub(in crate::replica) fn weigh_covered(&mut self, document: &Document) -> Result<(), StoreError> {
         let kept = match self.load(document) {
             Ok(state) => state.map_or(0, |state| state.kept().bytes),
-            // An estimate, which the next dropping puts right.
+            // The count is only an estimate, which the next pruning corrects.
             Err(StoreError::Damaged { .. }) => 0,
             Err(error) => return Err(error),
         };
@@ -23,8 +23,8 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica learns of a fork. It executes the documents of the scope again, and those of keys that the chain
-    /// named.
+    /// Records a fork. Marks for replay the scope's documents, and those written by keys that the chain enrolled or
+    /// revoked.
     pub(in crate::replica) fn learn_fork(
         &mut self,
         scope: &Scope,
@@ -45,7 +45,8 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica learns what a member says that entered the log at a position, whether it counts or not.
+    /// Records the enrolments, revocations and compaction that the event at `position` declares, whether or not it
+    /// takes effect.
     pub(in crate::replica) fn learn(&mut self, event: &Event, position: u64) -> Result<(), StoreError> {
         self.learn_of_keys(event, position)?;
         if self.held.learn_coverage(event) {
@@ -54,7 +55,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica learns what an event says of keys.
+    /// Records the enrolments and revocations that an event makes, and marks the affected documents for replay.
     pub(in crate::replica) fn learn_of_keys(
         &mut self,
         event: &Event,
@@ -72,7 +73,7 @@ impl Documents {
         position: u64,
     ) -> Result<(), StoreError> {
         let key = statement.key;
-        // What the key was ever enrolled as, and what it counts as.
+        // The key's roles: all that it ever had, and those currently in force.
         let standing = |authority: &Authority| -> (Vec<Enrolment>, Vec<Enrolment>) {
             (authority.enrolments(&key).cloned().collect(), authority.counted(&key).cloned().collect())
         };
@@ -84,20 +85,20 @@ impl Documents {
             self.named.look_at_forks(&self.held, true, |_, chain| chain.author == key);
         }
         let is_changed = match &statement.claim {
-            // The replica takes nothing of an unknown key. It can only hold events of the key from before it
-            // lost the enrolment.
+            // Events of an unknown key are rejected, so the replica can store events of this key only from before it
+            // lost its enrolment.
             Claim::Enrolled(_) => {
                 let may_have_written = !before.0.is_empty() || self.projection.was_unknown(&key);
                 may_have_written && standing(&self.held.authority) != before
             }
-            // A part alone changes nothing.
+            // One part of a multi-part revocation changes nothing by itself.
             Claim::Revoked(_) => self.held.authority.is_revoked(&key),
         };
         let is_hub = matches!(statement.claim, Claim::Enrolled(Enrolment::Hub { .. }));
         self.held.catalog.add_statement(scope, statement);
         if is_changed {
             if is_hub {
-                // The key was a node's. What it says of keys counts only now.
+                // The key was known only as a site's node, so the enrolments that it issued take effect only now.
                 let said = self.held.members_named_by(&key)?;
                 said.iter().try_for_each(|event| self.learn_of_keys(event, position))?;
             }

@@ -1,12 +1,12 @@
-//! Finds the events that stand beyond a fork, because a revocation names the last of them.
+//! Finds the events after a fork that stay valid because a revocation pins the last of them.
 //!
-//! These are the named event and those before it, back to the fork. The replica looks for them in its log when it
+//! These are the pinned event and its predecessors back to the fork. The replica searches its log for them when it
 //! learns of a fork or a revocation, and when it opens.
 //!
-//! A replica that met another branch first lacks some of them, and lists them as missing. Peers answer with all that
-//! they hold of the scope's chains that part. The replica keeps the ids of the events that pass by. From these it
-//! learns which events lead to the named one. It takes only those into its log, in the order of their chain. A long
-//! branch takes several answers.
+//! A replica that received another branch first lacks some of them, and requests them from peers, which respond with
+//! everything that they store of the scope's forked chains. From the ids of the received events, the replica works out
+//! which ones lead to the pinned event, and appends only those to its log, in chain order. A long branch takes several
+//! responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -23,58 +23,58 @@ use crate::replica::held::Held;
 use crate::replica::held::missing::Fault;
 use crate::store::StoreError;
 
-/// Most events that passed by and whose ids are kept, some 25 MB. The replica cannot get a longer branch back.
+/// Maximum number of received events whose links are remembered, about 25 MB. A longer branch cannot be recovered.
 const LINKS_MAX: usize = 1 << 18;
 
-/// What the revocations of a key name, by scope and boot.
+/// The heads that a key's revocations pin, by scope and writer epoch.
 type Names = BTreeMap<(Scope, Boot), Named>;
-/// Events by id, each with its place and the event before it.
+/// Sequence number and predecessor of each of several events, by event id.
 type Links = BTreeMap<EventId, (u64, Option<EventId>)>;
 
-/// Keeps what a replica looks for beyond forks.
+/// Tracks the searches for branches of forked chains that revocations pin as valid.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct NamedBranches {
-    /// Chains to look at. True if documents were executed without what may be found.
+    /// Forked chains that need checking. The value is true if finding a branch requires documents to be replayed.
     pub(super) due: BTreeMap<(Scope, ChainId), bool>,
     searches: BTreeMap<Scope, BTreeMap<ChainId, Search>>,
-    /// Events of searched chains that passed by.
+    /// Links of the events that peers sent for the chains being searched.
     links: Links,
-    /// What the revocations at these places name. They are those of the key that was asked about last.
+    /// Cache of the most recent lookup: the positions of a key's revocations, and the heads that they pin.
     names: (BTreeSet<Place>, Arc<Names>),
 }
 
-/// A branch of which events are missing.
+/// The search for a pinned branch of which the replica lacks events.
 #[derive(Debug)]
 struct Search {
-    /// From the fork to the event that is named.
+    /// Sequence numbers from the fork up to the pinned event.
     places: RangeInclusive<u64>,
     named: Named,
-    /// The events at these places that the log holds, of all branches.
+    /// The events in that range that the log stores, from all branches.
     held: Links,
-    /// The missing events, from the last of the chain to the first. Empty until they are known.
+    /// Ids of the missing events, newest first. Empty until they are known.
     missing: Vec<EventId>,
-    /// What peers are asked for.
+    /// The range that is requested from peers.
     fault: [Fault; 1],
 }
 
 impl NamedBranches {
-    /// Whether the replica lacks named events of a scope.
+    /// Returns whether the replica lacks events of a pinned branch in a scope.
     pub(in crate::replica) fn is_searched(&self, scope: &Scope) -> bool {
         self.searches.contains_key(scope)
     }
 
-    /// What is missing of each scope. Of several chains one is listed, since peers answer for all.
+    /// Iterates over the range to request for each scope. One chain per scope is enough, since peers respond with all.
     pub(in crate::replica) fn faults(&self) -> impl Iterator<Item = (&Scope, &[Fault])> {
         self.searches.iter().filter_map(|(scope, chains)| Some((scope, &chains.values().next()?.fault[..])))
     }
 
-    /// Forgets a scope that is not held any more.
+    /// Cancels the searches of a scope that the replica no longer stores.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) {
         self.searches.remove(scope);
         self.due.retain(|(due, _), _| due != scope);
     }
 
-    /// Notes that the log has taken an event that passed by.
+    /// Records that a received event of a searched chain has been appended to the log.
     pub(in crate::replica) fn meet(&mut self, event: &Event) {
         let scope = event.header().document.scope();
         let chain = event.header().chain;
@@ -90,7 +90,7 @@ impl NamedBranches {
         self.want(&scope, chain, missing);
     }
 
-    /// Notes which events of a branch are missing. If none is, the replica looks at the branch again.
+    /// Sets the events that a branch still lacks. If there are none, schedules the chain for another check.
     fn want(&mut self, scope: &Scope, chain: ChainId, missing: Vec<EventId>) {
         if missing.is_empty() {
             self.due.insert((scope.clone(), chain), true);
@@ -100,20 +100,20 @@ impl NamedBranches {
         }
     }
 
-    /// The replica keeps the ids of a group that passes by, and learns from them what it misses of a branch.
+    /// Remembers the links of a received group, and uses them to work out which events a pinned branch lacks.
     pub(in crate::replica) fn pass_by(&mut self, group: &Group) {
         if let Some(missing) = self.missing_by(group) {
             self.want(group.scope(), group.chain(), missing);
         }
     }
 
-    /// The next event that the replica misses of a chain beyond its fork, if it knows which one.
+    /// Returns the id of the next event that a pinned branch lacks, if that is known.
     pub(in crate::replica) fn next_missing(&mut self, scope: &Scope, chain: ChainId) -> Option<EventId> {
         self.search(scope, &chain)?.missing.last().copied()
     }
 
-    /// Keeps the ids of a group that passes by. Returns what is missing of its branch, once the group has the named
-    /// event and all before it are known.
+    /// Remembers the links of a received group. Returns the branch's missing events, once the group contains the pinned
+    /// event and all its predecessors are known.
     fn missing_by(&mut self, group: &Group) -> Option<Vec<EventId>> {
         let search = self.searches.get(group.scope())?.get(&group.chain())?;
         if !search.missing.is_empty() {
@@ -144,9 +144,9 @@ impl NamedBranches {
         }
     }
 
-    /// Marks the meant chains among those that part, to be looked at.
+    /// Schedules a check of the forked chains that satisfy `is_selected`.
     ///
-    /// What is no news was known when documents were last executed.
+    /// `needs_replay` is false if the documents already reflect whatever the check will find.
     pub(in crate::replica) fn look_at_forks(
         &mut self,
         held: &Held,
@@ -158,7 +158,7 @@ impl NamedBranches {
         }
     }
 
-    /// The events that stand beyond the fork of a chain, if the log has all of them. Else a search begins.
+    /// Returns the pinned branch of a forked chain if the log has all its events. If it lacks some, starts a search.
     pub(super) fn find_branch(
         &mut self,
         held: &Held,
@@ -182,7 +182,8 @@ impl NamedBranches {
         }
         tracing::warn!(
             %scope, author = %chain.author, boot = %chain.boot, from = place, to = named.seq,
-            "events of a revoked key stand and are missing, because another branch came first; peers are asked for them"
+            "valid events of a revoked key are missing, because another branch of its fork arrived first; \
+             requesting them from peers"
         );
         let fault = [Fault::new(chain, (place, None), (named.seq, None), 0).left_out()];
         let search = Search { places, named, held: links, missing: vec![], fault };
@@ -190,8 +191,9 @@ impl NamedBranches {
         Ok(None)
     }
 
-    /// What the revocations of a key name. If several name an event of one chain, the earliest place decides.
-    /// Costs the log of `fleet`, unless the last call asked the same.
+    /// Returns the heads that a key's revocations pin. If several pin one chain, the lowest sequence number wins.
+    ///
+    /// Scans the log of the scope `fleet`, unless the result is cached from the last call.
     fn names_of(&mut self, held: &Held, key: &Author) -> Result<Arc<Names>, StoreError> {
         let places = held.authority.revoking(key);
         if places.is_empty() || self.names.0 == places {
@@ -212,8 +214,7 @@ impl NamedBranches {
     }
 }
 
-/// The events of a chain that the log holds at some places, of all branches, and what each says of keys.
-/// Costs the scope's log.
+/// Scans a scope's log for a chain's events in a range, from all branches. Returns their links and key statements.
 fn held_in(
     held: &Held,
     scope: &Scope,
@@ -247,7 +248,8 @@ fn link(event: &Event) -> (u64, Option<EventId>) {
     (event.header().author_seq, event.header().previous)
 }
 
-/// The events at some places that lead to the last of them, from that one back; `None` if one of them is not there.
+/// Follows predecessor links from `last` back through a range, returning the ids newest first, or `None` if one is
+/// missing.
 fn trail<'l>(
     last: EventId,
     places: &RangeInclusive<u64>,

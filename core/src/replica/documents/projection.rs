@@ -1,4 +1,4 @@
-//! The replica keeps documents equal to what their events come to.
+//! Tracks which documents must be rebuilt to stay consistent with their events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,39 +9,39 @@ use crate::replica::documents::REBUILT_TOGETHER;
 use crate::replica::documents::reexecution::{Cause, Walks};
 use crate::replica::held::Held;
 
-/// The replica keeps here which documents it has to execute from all their events.
+/// The documents that await a rebuild from their full history, either at once or in the background.
 #[derive(Debug)]
 pub(super) struct Projection {
-    /// The replica executes these at once. Each has the position that asked for it.
+    /// Documents to rebuild at once, each with the log position that caused the rebuild.
     rebuilds: BTreeMap<Document, u64>,
-    /// The replica executes others in their turn.
+    /// Background passes that replay outdated documents.
     pub(super) walks: Walks,
-    /// The replica holds events of these authors, and knew of no enrolment when it took note of them.
+    /// Authors that had no known enrolment when the replica saw their stored events.
     unknown: BTreeSet<Author>,
 }
 
 impl Projection {
-    /// The replica goes on with the walks that its store tells of.
+    /// Creates an empty queue that resumes the replay passes persisted in the store.
     pub(in crate::replica) fn new(walks: Walks) -> Self {
         Self { rebuilds: BTreeMap::new(), walks, unknown: BTreeSet::new() }
     }
 
-    /// The replica has to execute a document from all its events, because of what happened at `position`.
+    /// Queues a rebuild of a document from its full history, caused by the event at `position`.
     pub(in crate::replica) fn rebuild(&mut self, document: Document, position: u64) {
         self.rebuilds.insert(document, position);
     }
 
-    /// The replica has to execute several documents from all their events, each because of a position.
+    /// Queues rebuilds of several documents, each with the position that caused it.
     pub(super) fn rebuild_each(&mut self, documents: impl IntoIterator<Item = (Document, u64)>) {
         self.rebuilds.extend(documents);
     }
 
-    /// The replica is about to execute a document from all its events.
+    /// Returns whether a document is queued for an immediate rebuild.
     pub(super) fn is_rebuilt(&self, document: &Document) -> bool {
         self.rebuilds.contains_key(document)
     }
 
-    /// The replica takes the next documents to execute from all their events. They are of one scope.
+    /// Removes and returns the next batch of queued documents, all of one scope.
     pub(super) fn next_rebuilds(&mut self) -> Option<(Scope, Vec<(Document, u64)>)> {
         let scope = self.rebuilds.first_key_value()?.0.scope();
         let mut part = vec![];
@@ -53,37 +53,36 @@ impl Projection {
         Some((scope, part))
     }
 
-    /// The replica has not executed a document yet with what it knows of those who wrote it.
+    /// Returns whether a document still awaits replay after a change in the validity of its events.
     pub(in crate::replica) fn is_outdated(&self, held: &Held, document: &Document) -> bool {
         self.walks.is_outdated(held, document)
     }
 
-    /// A key counts otherwise since `position`. So may all that it wrote, or others whose standing rests on
-    /// it.
+    /// Starts a replay pass over everything written by `key` or its dependent keys, whose validity changed at
+    /// `position`.
     pub(super) fn outdate_written_by(&mut self, authority: &Authority, key: Author, position: u64) {
         self.walks.begin(Cause::Key(key), position, authority.resting_on(&key));
     }
 
-    /// The events of a scope may count otherwise since `position`, because a chain parts.
+    /// Starts a replay pass over a scope whose events may have changed validity at `position`, as after a fork.
     pub(super) fn outdate_scope(&mut self, scope: &Scope, position: u64) {
         self.walks.begin(Cause::Fork(scope.to_string()), position, BTreeSet::new());
     }
 
-    /// The replica holds something of an author. It remembers the author if it knows of no enrolment.
+    /// Notes an author of stored events, and remembers it if it has no known enrolment.
     pub(super) fn note_author(&mut self, authority: &Authority, author: &Author) {
         if !authority.is_enrolled(author) {
             self.unknown.insert(*author);
         }
     }
 
-    /// The replica held something of an author when it knew of no enrolment.
+    /// Returns whether the replica stored events of an author while that author had no known enrolment.
     pub(super) fn was_unknown(&self, author: &Author) -> bool {
         self.unknown.contains(author)
     }
 
-    /// The replica looks up whose writings the walks concern that its store told of.
-    ///
-    /// It remembers the authors of whom it holds events and knows no enrolment. Their events have had no effect.
+    /// Restores in-memory state after opening: the authors that each persisted replay pass affects, and the authors of
+    /// stored events that have no known enrolment.
     pub(in crate::replica) fn resume(&mut self, held: &Held) {
         self.walks.resume(&held.authority);
         let written = held.catalog.scopes().flat_map(|(_, state)| state.vector.iter());

@@ -1,18 +1,18 @@
-//! The replica executes documents again when events turn out to count, or not to count any more.
+//! Replays documents in the background when events become valid or invalid.
 //!
-//! A revocation, an enrolment or a fork changes the effect of events. It may change any document of the scopes in which
-//! the keys wrote that it concerns. These can be most documents of a hub. So the commit that learns of it executes a
-//! few documents, and notes the rest as a *walk* through the scopes. The walk goes on in small steps between other
-//! work: see [`Replica::execute_outdated`](crate::replica::Replica::execute_outdated). Vectors, digests and
-//! acknowledgements say which events the replica holds, and do not wait for it.
+//! A revocation, enrolment or fork changes the effect of events. That may change any document in the scopes where the
+//! affected keys wrote, which can be most documents of a hub. The commit that learns of it therefore replays only a
+//! few, and leaves the rest to a *replay pass* over the scopes, which advances in small steps between other work: see
+//! [`Replica::execute_outdated`](crate::replica::Replica::execute_outdated). Version vectors, digests and
+//! acknowledgements describe stored events, and do not wait for it.
 //!
-//! A document that a walk has not reached is *outdated*. A read of one document executes it for the occasion. A merge
-//! or a write executes it first, so that the replica decides nothing by its old state. Lists and labels show it as it
-//! was until its turn comes.
+//! A document that a pass has not reached is *outdated*. Reading it alone replays it on demand. A merge or a write
+//! replays it first, so that no decision rests on its old state. Lists and label selectors show the old state until the
+//! pass reaches it.
 //!
-//! Key: `e`, the walks under way. The replica stores a walk before the event that began it leaves the tail. It stores
-//! how far the walk came after the documents up to there. A crash in between repeats some of them, which gives the
-//! same.
+//! The passes in progress are stored under the key `e`. A pass is persisted before the event that started it leaves the
+//! shared log, and its progress only after the documents that it has replayed. A crash in between repeats some replays,
+//! which is harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
@@ -33,64 +33,64 @@ use crate::replica::held::damage::Damage;
 use crate::replica::held::entries::{EntryRecord, NameRange};
 use crate::store::{Batch, Order, Store, StoreError, keys};
 
-/// Most documents that the commit executes which learns of something; the others wait for their turn.
+/// Maximum number of documents replayed in the commit that starts a replay pass. The rest follow in the background.
 pub(in crate::replica) const DOCUMENTS_AT_ONCE: usize = 64;
-/// Most documents that one step executes.
+/// Maximum number of documents that one background step replays.
 const DOCUMENTS_PER_STEP: usize = 64;
-/// Records of unaffected entries that a walk reads for the cost of executing one document.
+/// Number of unaffected entry records that a pass can skip for the cost of replaying one document.
 const SKIPPED_PER_DOCUMENT: usize = 16;
 
-/// Version of the encoding of walks. The order of scopes is part of it: how far a walk has come is said in it.
+/// Version of the stored encoding of replay passes. It includes the order of scopes, in which progress is recorded.
 const WALKS_VERSION: u8 = 1;
 
-/// What changed, and so which scopes are concerned.
+/// The change that started a replay pass, which determines the scopes that it affects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(in crate::replica) enum Cause {
-    /// What is known of a key: the scopes in which it wrote, or one whose standing rests on it.
+    /// A key's validity changed. Affects the scopes written by that key or by keys that depend on it.
     Key(Author),
-    /// A chain of a scope parts.
+    /// A chain of the named scope forked, or the scope needs a replay for another reason.
     Fork(String),
-    /// The record of the walks was lost.
+    /// The stored record of the passes was lost, so every scope is affected.
     Unknown,
 }
 
-/// Where a document stands in the order of a walk.
+/// A document's position in the order of a replay pass: scope, kind and name.
 type Place = (Scope, (Kind, String));
 
-/// The next documents of a walk, all of one scope.
+/// The next documents of a replay pass, all of one scope.
 struct Part {
     documents: Vec<Document>,
-    /// The last document that the walk has looked at.
+    /// The last document that the pass has examined.
     last: Place,
     /// The work, counted in documents.
     cost: usize,
 }
 
-/// The documents that one cause makes outdated, as far as they are not done.
+/// A background pass that replays the documents outdated by one cause, and its progress.
 #[derive(Debug)]
 struct Walk {
-    /// A document listed at a later version was executed since.
+    /// The log position of the cause. Documents with this version or a later one are already up to date.
     below: u64,
-    /// The keys whose writings are concerned.
+    /// The keys whose events are affected.
     authors: BTreeSet<Author>,
-    /// The last document that is done, and the last that is known to be done when the store is opened.
+    /// The last replayed document, and the last one whose progress has been persisted.
     done: Option<Place>,
     done_stored: Option<Place>,
     is_over: bool,
 }
 
-/// All walks under way.
+/// All replay passes in progress, by cause.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Walks {
     walks: BTreeMap<Cause, Walk>,
-    /// Whether one began since they were last stored, and whether one has come further.
+    /// Whether a pass has started, and whether one has advanced, since the passes were last persisted.
     has_new: bool,
     has_moved: bool,
-    /// Whether the commit under way has learnt of something.
+    /// Whether a pass was started during the current commit.
     is_learning: bool,
 }
 
-/// The stored form of a walk: cause, `below`, and the last document that is done.
+/// The stored form of a replay pass: its cause, `below`, and the last replayed document.
 type WalkRecord = (Cause, u64, Option<(String, Kind, String)>);
 
 impl Walk {
@@ -106,7 +106,7 @@ impl Walk {
         }
     }
 
-    /// Whether a document is still to be done, if its scope is concerned.
+    /// Returns whether the pass has yet to replay a document, assuming that its scope is affected.
     fn awaits(&self, scope: &Scope, key: &(Kind, String), version: u64) -> bool {
         let is_ahead = self.done.as_ref().is_none_or(|(done, last)| (done, last) < (scope, key));
         !self.is_over && version < self.below && is_ahead
@@ -158,7 +158,7 @@ impl Walk {
 }
 
 impl Walks {
-    /// Reads the walks that were under way when the store was closed.
+    /// Loads the replay passes that were in progress when the store was closed.
     pub(in crate::replica) fn read(store: &dyn Store, damage: &mut Damage) -> Result<Self, StoreError> {
         let stored = match store.get(keys::REEXECUTION) {
             Ok(None) => return Ok(Self::default()),
@@ -176,7 +176,7 @@ impl Walks {
                 }
             }
             Err(StoreError::Damaged { .. }) => {
-                damage.note(keys::REEXECUTION, "which documents are to be executed anew");
+                damage.note(keys::REEXECUTION, "the record of pending document replays");
                 walks.walks.insert(Cause::Unknown, Walk::new(u64::MAX, BTreeSet::new()));
                 walks.has_new = true;
             }
@@ -189,7 +189,7 @@ impl Walks {
         self.walks.is_empty()
     }
 
-    /// The replica has yet to execute so many documents. A scope of entries counts as one.
+    /// Returns the number of documents that await replay. A scope of entries counts as one.
     pub(in crate::replica) fn outdated(&self, catalog: &Catalog) -> usize {
         if self.walks.values().all(|walk| walk.is_over) {
             return 0;
@@ -213,7 +213,7 @@ impl Walks {
         scopes.sum()
     }
 
-    /// A walk has yet to come to a document.
+    /// Returns whether a replay pass has yet to reach a document that it affects.
     pub(in crate::replica) fn is_outdated(&self, held: &Held, document: &Document) -> bool {
         if self.is_empty() {
             return false;
@@ -237,9 +237,9 @@ impl Walks {
         walks.any(|(cause, walk)| walk.awaits(&scope, &key, version) && walk.concerns(cause, &scope, state))
     }
 
-    /// The replica begins a walk through what these authors wrote, because of what it learnt at `position`.
+    /// Starts a replay pass over the documents of `authors`, for a cause that was learnt at `position`.
     pub(in crate::replica) fn begin(&mut self, cause: Cause, position: u64, authors: BTreeSet<Author>) {
-        // The replica may have learnt before it was closed what it replays from the tail.
+        // After a restart, replaying the shared log can repeat a cause whose pass was already persisted.
         if let Some(walk) = self.walks.get_mut(&cause).filter(|walk| walk.below >= position) {
             walk.authors = authors;
             return;
@@ -248,7 +248,7 @@ impl Walks {
         (self.has_new, self.is_learning) = (true, true);
     }
 
-    /// The replica looks up whose writings the walks concern that its store told of.
+    /// Recomputes the affected authors of the passes that were loaded from the store.
     pub(in crate::replica) fn resume(&mut self, authority: &Authority) {
         for (cause, walk) in &mut self.walks {
             if let Cause::Key(key) = cause {
@@ -257,12 +257,12 @@ impl Walks {
         }
     }
 
-    /// The cause of the first walk that is not over.
+    /// Returns the cause of the first unfinished pass.
     fn under_way(&self) -> Option<Cause> {
         self.walks.iter().find(|(_, walk)| !walk.is_over).map(|(cause, _)| cause.clone())
     }
 
-    /// The next outdated documents of a walk, all of one scope, and the last that it has then come to.
+    /// Returns the next batch of outdated documents of a pass, all of one scope, or `None` if the pass is finished.
     fn next_part(
         &self,
         held: &Held,
@@ -285,7 +285,7 @@ impl Walks {
         Ok(None)
     }
 
-    /// A walk has come to a place, or is over.
+    /// Moves a pass's cursor to `done`, or marks the pass as finished for `None`.
     fn advance(&mut self, cause: &Cause, done: Option<Place>) {
         if let Some(walk) = self.walks.get_mut(cause) {
             walk.is_over = done.is_none();
@@ -294,7 +294,7 @@ impl Walks {
         self.has_moved = true;
     }
 
-    /// What the store takes if walks began since the last call.
+    /// Returns the batch that persists the passes, if any has started since the last call.
     pub(super) fn store_new(&mut self) -> Result<Option<Batch>, StoreError> {
         if !std::mem::take(&mut self.has_new) {
             return Ok(None);
@@ -304,7 +304,7 @@ impl Walks {
         Ok(Some(batch))
     }
 
-    /// What the store takes if walks have come further since the last call.
+    /// Returns the batch that persists the passes' progress, if any has advanced since the last call.
     pub(super) fn store_moved(&mut self) -> Result<Option<Batch>, StoreError> {
         if !std::mem::take(&mut self.has_moved) {
             return Ok(None);
@@ -330,26 +330,25 @@ impl Walks {
 }
 
 impl Documents {
-    /// The replica has yet to execute some documents with what it knows of those who wrote them.
+    /// Returns whether a replay pass or a trim has work left.
     pub(in crate::replica) fn has_outdated(&self) -> bool {
         !self.projection.walks.is_empty() || self.is_trimming()
     }
 
-    /// The replica executes the next outdated documents.
+    /// Runs one background step: replays the next outdated documents, or advances a trim.
     pub(in crate::replica) fn execute_outdated(&mut self) -> Result<(), StoreError> {
-        // The replica first writes what the last step changed. So memory holds no more than one step's
-        // documents.
+        // First write out what the last step changed, so that memory holds at most one step's documents.
         self.settle_part(Size::default())?;
-        // The walk of a trim is cheaper once the events are gone.
+        // A trim's replay pass is cheaper once the events have been dropped.
         if self.is_trimming() { self.trim() } else { self.walk(DOCUMENTS_PER_STEP) }
     }
 
-    /// Looks at the chains that were marked, and has documents executed again where other events stand now.
+    /// Checks the scheduled forked chains for pinned branches, and starts replay passes where the valid events changed.
     pub(super) fn look_up_named(&mut self) -> Result<(), StoreError> {
         if self.named.due.is_empty() {
             return Ok(());
         }
-        // Its events are to be found in the log.
+        // Sign the open group, so that the search finds its events in the log.
         self.held.close_group();
         while let Some(((scope, chain), is_news)) = self.named.due.pop_first() {
             let branch = self.named.find_branch(&self.held, &scope, chain)?;
@@ -365,7 +364,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica executes at once some of the documents that became outdated since the last call.
+    /// Replays the first few outdated documents at once, if a pass was started since the last call.
     pub(super) fn begin_walks(&mut self) -> Result<(), StoreError> {
         if std::mem::take(&mut self.projection.walks.is_learning) {
             self.walk(DOCUMENTS_AT_ONCE)
@@ -374,8 +373,7 @@ impl Documents {
         }
     }
 
-    /// The replica executes the outdated ones of some documents, before it decides anything by what they
-    /// hold.
+    /// Rebuilds those of `documents` that are outdated, before a merge or write relies on their state.
     pub(in crate::replica) fn refresh<'d>(
         &mut self,
         documents: impl Iterator<Item = &'d Document>,
@@ -392,7 +390,7 @@ impl Documents {
         self.rebuild_documents()
     }
 
-    /// The replica goes on with the walks, one after the other, until it has executed so many documents.
+    /// Advances the replay passes, one after another, by up to `documents_max` documents.
     fn walk(&mut self, documents_max: usize) -> Result<(), StoreError> {
         let mut left = documents_max;
         let mut position = None;
@@ -409,7 +407,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica executes documents of one scope from all their events. It writes only those that change.
+    /// Replays documents of one scope from their full history, and records only those that changed.
     fn execute_part(
         &mut self,
         scope: &Scope,
@@ -427,7 +425,7 @@ impl Documents {
             let state = match DocumentState::rebuild_from(self.held.catalog.past(document), events) {
                 Ok(state) => state,
                 Err(error) => {
-                    tracing::error!(%document, %error, "a document cannot be executed; it stays as it was");
+                    tracing::error!(%document, %error, "cannot rebuild a document; keeping its previous state");
                     continue;
                 }
             };
@@ -436,7 +434,7 @@ impl Documents {
                 Err(StoreError::Damaged { .. }) => None,
                 Err(error) => return Err(error),
             };
-            // A crash may have come between a document's record and that of its scope.
+            // A crash may have happened between writing a document's record and its scope's.
             let is_listed = self
                 .held
                 .catalog
@@ -454,7 +452,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica stores the walks that began, or how far they have come.
+    /// Applies the batch, if any, with which `changed` persists new passes or their progress.
     pub(super) fn store_walks(
         &mut self,
         changed: impl FnOnce(&mut Walks) -> Result<Option<Batch>, StoreError>,

@@ -1,4 +1,4 @@
-//! The replica reads its own log, and executes what no record tells yet.
+//! Recovery: replays the parts of the log that the stored scope and document records do not reflect yet.
 
 use crate::event::record::Record;
 use crate::log::{Entry, Size, is_beyond, last_position};
@@ -7,11 +7,11 @@ use crate::replica::documents::Documents;
 use crate::replica::held::damage::Damage;
 use crate::store::StoreError;
 
-/// The replica reads at most this many bytes of log at a time when it learns a scope again.
+/// Maximum number of log bytes read at a time when a scope is rebuilt from its log.
 const READ_BYTES: usize = 1 << 20;
 
 impl Documents {
-    /// The replica reads what its records tell, and executes what none tells yet.
+    /// Restores in-memory state after opening: loads the indexes, rebuilds damaged scopes and replays the shared log.
     pub(in crate::replica) fn resume(&mut self, damage: &Damage, is_anew: bool) -> Result<(), StoreError> {
         for scope in damage.scopes.iter().filter(|scope| scope.is_entries()) {
             self.held.clear_entries(scope)?;
@@ -23,7 +23,7 @@ impl Documents {
         self.replay()
     }
 
-    /// The replica executes what it had committed and not settled when it was last open.
+    /// Replays the entries that were committed but not flushed to segments when the replica was last open.
     fn replay(&mut self) -> Result<(), StoreError> {
         let entries: Vec<_> =
             self.held.log.tail().map(|(scope, entry)| (scope.clone(), entry.clone())).collect();
@@ -32,7 +32,7 @@ impl Documents {
         }
         self.rebuild_documents()?;
         if self.held.log.assigned() > self.held.log.position() {
-            // The replica executed documents again under a position of their own.
+            // The replay assigned positions to rebuilt documents, which must become durable.
             self.held.log.commit()?;
         }
         self.publish();
@@ -46,7 +46,7 @@ impl Documents {
         }
         let record = self.held.decode(&entry.bytes)?;
         if let Record::Closing(closing) = &record {
-            // Before the vector says so. The replica executes the documents again that lose something.
+            // Apply the fence before the version vector lists it, so that documents that lose events are rebuilt.
             self.learn_closing(closing, &entry.bytes)?;
         }
         self.held.catalog.advance(scope, record.chain(), record.last());
@@ -55,7 +55,7 @@ impl Documents {
                 for event in group.events() {
                     self.execute(event, entry.position(event.header().author_seq))?;
                 }
-                // It may have been what was missing of a branch.
+                // The group may contain events that a pinned branch was missing.
                 self.named
                     .look_at_forks(&self.held, true, |of, chain| of == scope && *chain == group.chain());
             }
@@ -67,7 +67,7 @@ impl Documents {
         Ok(())
     }
 
-    /// The replica learns scopes whose record is damaged from their logs.
+    /// Rebuilds the scopes whose metadata record is damaged from their logs.
     fn relearn(&mut self, damage: &Damage, is_anew: bool) -> Result<(), StoreError> {
         for scope in &damage.scopes {
             if scope.is_entries() {
@@ -78,16 +78,16 @@ impl Documents {
             self.replay_settled(scope, settled)?;
             self.held.catalog.note_rebuilt(scope);
             if is_anew || damage.is_older {
-                // Before the record says that all of this is executed.
+                // Finish the rebuilds before the scope's record claims that all of this is applied.
                 self.rebuild_documents()?;
-                // Of one scope at a time, what was executed stays in memory.
+                // Write the documents out, so that only one scope's are in memory at a time.
                 self.settle_part(Size::default())?;
             }
         }
         Ok(())
     }
 
-    /// Rebuilds the cleared records of a scope of entries from its settled log, in bounded memory.
+    /// Rebuilds the cleared records of a scope of entries from its segments, in bounded memory.
     ///
     /// The scope's own record is written last, so an interrupted rebuild starts over.
     pub(in crate::replica) fn relearn_entries(&mut self, scope: &Scope) -> Result<(), StoreError> {
@@ -98,7 +98,7 @@ impl Documents {
         self.held.write_scope(scope, settled)
     }
 
-    /// The replica executes what a scope's log holds up to a position, unless it did before.
+    /// Replays a scope's log up to a position, skipping events that are already applied.
     fn replay_settled(&mut self, scope: &Scope, settled: u64) -> Result<(), StoreError> {
         let mut after = 0;
         loop {
@@ -114,9 +114,9 @@ impl Documents {
         }
     }
 
-    /// The replica looks at the scope whose log stands next in the store behind that of another.
+    /// Returns the next scope after `last` that has segments in the store.
     ///
-    /// It lists the scope if its record vanished.
+    /// If that scope's metadata record is stale or lost, the scope is first rebuilt from its log.
     pub(in crate::replica) fn list_scope_behind(
         &mut self,
         last: Option<&Scope>,
@@ -124,7 +124,7 @@ impl Documents {
         let Some(scope) = self.held.log.scope_behind(last)? else { return Ok(None) };
         let settled = self.held.catalog.scope(&scope).map_or(0, |state| state.settled);
         if is_beyond(self.held.log.store(), &scope, settled)? {
-            tracing::error!(%scope, "the replica learns a scope again from its log, because the record of the scope is older or gone");
+            tracing::error!(%scope, "rebuilding a scope from its log, because the record of the scope is stale or lost");
             let settled = last_position(self.held.log.store(), &scope)?;
             self.held.catalog.note_log_end(&scope, settled);
             self.replay_log(&scope)?;
@@ -132,12 +132,13 @@ impl Documents {
         Ok(Some(scope))
     }
 
-    /// The replica learns what the log of a scope holds and its record does not tell. Costs the log.
+    /// Replays a scope's whole log, to apply the events that its metadata record does not reflect.
     pub(in crate::replica) fn replay_log(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let settled = self.held.catalog.scope(scope).map_or(0, |state| state.settled);
         self.replay_settled(scope, settled)?;
         self.held.catalog.note_rebuilt(scope);
-        // Watches have passed these events without seeing them. While more is missing, documents stay as they were.
+        // Watches never saw these events, so report them at a new position. While more is missing, documents stay
+        // unchanged.
         if !self.held.missing.has_faults(scope) {
             self.held.position_without_event()?;
             self.rebuild_scope(scope);

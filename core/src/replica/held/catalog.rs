@@ -1,4 +1,4 @@
-//! The replica keeps here what it knows of each scope and each document.
+//! The catalog: in-memory metadata on every scope and document, and the cache of document states.
 
 mod dirty;
 pub(in crate::replica) mod label_index;
@@ -32,43 +32,43 @@ use crate::replica::held::catalog::told_closings::ToldClosings;
 use crate::replica::held::record_check::covered_to;
 use crate::store::StoreError;
 
-/// The replica keeps the states of this many documents in memory though they are on disk.
+/// Maximum number of clean document states that are cached in memory.
 const CACHED_DOCUMENTS_MAX: usize = 4_096;
 
-/// A closed chain leaves a gap of about this size in the log, until the replica writes the log again.
+/// Approximate size in bytes of the gap that a fenced chain leaves in the log until the log is rewritten.
 const GAP_BYTES: u64 = 160;
 
-/// A document changed.
+/// A change of one document, as delivered to watches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Position of the event that changed it.
+    /// Log position at which the document changed.
     pub position: u64,
-    /// Which document.
+    /// The document that changed.
     pub document: Document,
-    /// Whether it is deleted now.
+    /// Whether the document is deleted after the change.
     pub deleted: bool,
-    /// Whether it did not exist before.
+    /// Whether the change created the document.
     pub created: bool,
 }
 
-/// The replica keeps here its scopes, the list of their documents, and the states of some documents.
+/// The replica's in-memory metadata: its scopes, the documents in each, and cached document states.
 #[derive(Debug)]
 pub(in crate::replica) struct Catalog {
     scopes: BTreeMap<Scope, ScopeState>,
     pub(in crate::replica) labels: LabelIndex,
     states: BTreeMap<Document, Arc<DocumentState>>,
-    /// These resources show the states of their documents, which are in memory.
+    /// Cached JSON resources of recently written documents, whose states are in `states`.
     views: RecentViews,
-    /// Peers told of these closings, and the replica has not taken them yet.
+    /// Epoch fences received from peers that cannot be applied yet.
     told_closings: ToldClosings,
-    /// Authors closed boots in these scopes since the last commit.
+    /// Scopes in which an epoch fence was applied since the last commit.
     closed: BTreeSet<Scope>,
-    /// The states of these documents are newer than their records.
+    /// Documents whose in-memory state is newer than their stored record.
     dirty: Dirty,
 }
 
 impl Catalog {
-    /// The replica starts with the scopes that its store holds.
+    /// Creates a catalog from the scope records that were loaded from the store.
     pub(in crate::replica) fn new(scopes: BTreeMap<Scope, ScopeState>) -> Self {
         Self {
             scopes,
@@ -81,7 +81,7 @@ impl Catalog {
         }
     }
 
-    /// The replica lists the documents of its scopes by label.
+    /// Builds the label index over the documents of all scopes.
     pub(super) fn index_labels(&mut self) -> Result<(), NameError> {
         for (scope, state) in &mut self.scopes {
             for ((kind, name), entry) in &mut state.documents {
@@ -95,12 +95,12 @@ impl Catalog {
         Ok(())
     }
 
-    /// All scopes, in order.
+    /// Iterates over all scopes with their metadata, in order.
     pub(in crate::replica) fn scopes(&self) -> btree_map::Iter<'_, Scope, ScopeState> {
         self.scopes.iter()
     }
 
-    /// The scopes from a place in their order on.
+    /// Iterates over the scopes from a lower bound on, in order.
     pub(in crate::replica) fn scopes_from(
         &self,
         from: Bound<&Scope>,
@@ -108,17 +108,17 @@ impl Catalog {
         self.scopes.range::<Scope, _>((from, Bound::Unbounded))
     }
 
-    /// What the replica knows of a scope.
+    /// Returns a scope's metadata, if the replica knows the scope.
     pub(in crate::replica) fn scope(&self, scope: &Scope) -> Option<&ScopeState> {
         self.scopes.get(scope)
     }
 
-    /// What the replica knows of a scope, to be changed. The replica lists a scope that it did not know.
+    /// Returns a scope's metadata for modification, adding the scope if it is new.
     fn scope_or_new(&mut self, scope: &Scope) -> &mut ScopeState {
         self.scopes.entry(scope.clone()).or_default()
     }
 
-    /// The replica forgets a scope and its documents. Returns what events of the scope said of keys.
+    /// Removes a scope and its documents from the catalog. Returns the key statements that its events made.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> Option<Vec<Statement>> {
         let state = self.scopes.remove(scope)?;
         for ((kind, name), entry) in state.documents {
@@ -131,13 +131,14 @@ impl Catalog {
         Some(state.statements)
     }
 
-    /// The last event of a chain that the replica holds, staged or durable.
+    /// Returns the last stored event of a chain, staged or durable.
     pub(in crate::replica) fn head(&self, scope: &Scope, chain: &ChainId) -> Option<Head> {
         self.scopes.get(scope)?.vector.head(chain)
     }
 
-    /// The event before the next one of a chain. The first event of a boot also names the last place of the
-    /// boot before.
+    /// Returns the `previous` and `succeeds` header fields for the next event of a chain.
+    ///
+    /// The first event of a writer epoch links to the last event of one of the author's earlier epochs.
     pub(in crate::replica) fn link(
         &self,
         scope: &Scope,
@@ -148,17 +149,17 @@ impl Catalog {
             return (Some(head.id), None);
         }
         let of_author = state.vector.iter().filter(|(other, _)| other.author == chain.author);
-        // Replicas hold different last events of a chain that parts.
+        // Skip forked chains, whose last event differs between replicas.
         let earlier = of_author.filter(|(other, head)| !other.is_closing() && head.fork_place().is_none());
-        // The node left the boot whose last event entered here last. The longest chain stands in for that
-        // boot, as the replica has no index by id.
+        // The predecessor should be the epoch that was written last. Without an index by id, the longest chain
+        // approximates it.
         match earlier.max_by_key(|(_, head)| head.seq) {
             Some((other, head)) => (Some(head.id), Some((other.boot, head.seq))),
             None => (None, None),
         }
     }
 
-    /// The last durable place of a chain. A chain that parts is held beyond every place.
+    /// Returns the last durable sequence number of a chain, or `u64::MAX` if the chain has forked.
     pub(in crate::replica) fn durable_to(&self, scope: &Scope, chain: &ChainId) -> u64 {
         self.scopes.get(scope).map_or(0, |state| match state.durable.head(chain) {
             Some(head) if head.fork_place().is_some() => u64::MAX,
@@ -166,25 +167,26 @@ impl Catalog {
         })
     }
 
-    /// The replica holds a record up to its last place, staged or durable.
+    /// Returns whether the replica stores a record's chain up to that record's end, staged or durable.
     pub(in crate::replica) fn holds(&self, record: &Record) -> bool {
         let state = self.scopes.get(record.scope());
         state.is_some_and(|state| state.vector.covers(&record.chain(), record.last().seq))
     }
 
-    /// The author of a chain has closed it.
+    /// Returns whether a chain's writer epoch has been fenced by its author.
     pub(in crate::replica) fn is_closed(&self, scope: &Scope, chain: &ChainId) -> bool {
         chain.boot.started_ms().is_some()
             && self.scopes.get(scope).is_some_and(|state| state.vector.is_closed(chain))
     }
 
-    /// What the replica lists of a document.
+    /// Returns a document's catalog entry: its version, deletion flag, conflict count and labels.
     pub(in crate::replica) fn entry(&self, document: &Document) -> Option<&DocumentEntry> {
         let key = (document.kind(), document.name().to_owned());
         self.scopes.get(&document.scope())?.documents.get(&key)
     }
 
-    /// The documents of a kind that carry every label, in one namespace or in all, by namespace and name.
+    /// Returns the live documents of a kind that have all `labels`, in one namespace or all, sorted by namespace and
+    /// name.
     pub(in crate::replica) fn select(
         &self,
         kind: Kind,
@@ -194,12 +196,12 @@ impl Catalog {
         self.labels.select(kind, namespace, labels)
     }
 
-    /// The documents of a kind and namespace whose names begin with `prefix`, by name.
+    /// Returns the live documents of a kind and namespace whose names start with `prefix`, sorted by name.
     pub(in crate::replica) fn with_prefix(&self, kind: Kind, namespace: &str, prefix: &str) -> Vec<Document> {
         self.labels.with_prefix(kind, namespace, prefix)
     }
 
-    /// The documents of a kind, in one namespace or in all, deleted ones included. Looks at every scope.
+    /// Returns the documents of a kind, including deleted ones, in one namespace or all. Scans every scope.
     pub(in crate::replica) fn names_ever(&self, kind: Kind, namespace: Option<&str>) -> Vec<Document> {
         let of_kind = self.scopes.iter().flat_map(|(scope, state)| {
             state.of_kind(kind).filter_map(move |(name, _)| document_in(scope, kind, name).ok())
@@ -207,7 +209,7 @@ impl Catalog {
         of_kind.filter(|document| namespace.is_none_or(|wanted| wanted == document.namespace())).collect()
     }
 
-    /// The documents with conflicts, by kind, namespace and name. Looks at every document.
+    /// Returns the documents with conflicts, sorted by kind, namespace and name. Scans every document.
     pub(in crate::replica) fn conflicted(&self) -> Vec<Document> {
         let mut conflicted: Vec<Document> = vec![];
         for (scope, state) in &self.scopes {
@@ -218,9 +220,10 @@ impl Catalog {
         conflicted
     }
 
-    /// The documents of some kinds that changed last, newest first, each with the position of its last event.
+    /// Returns the most recently changed documents of some kinds, newest first, each with the position of its last
+    /// change.
     ///
-    /// Looks at every document of these kinds, deleted ones included.
+    /// Scans every document of these kinds, including deleted ones.
     pub(in crate::replica) fn last_changed(&self, kinds: &[Kind], limit: usize) -> Vec<(u64, Document)> {
         let entries = self.scopes.iter().flat_map(|(scope, state)| {
             kinds.iter().flat_map(move |kind| {
@@ -236,7 +239,7 @@ impl Catalog {
         newest.into_iter().filter_map(document).collect()
     }
 
-    /// The replica lists a document as it changed at `position`, and keeps its state.
+    /// Records a document's new state as of `position`: updates its catalog entry, caches the state and marks it dirty.
     pub(in crate::replica) fn project(
         &mut self,
         document: &Document,
@@ -250,7 +253,7 @@ impl Catalog {
         change
     }
 
-    /// The same of a document that the replica executed from all its events.
+    /// Records a document's new state as [`Self::project`] does, after a rebuild from its full history.
     pub(in crate::replica) fn project_rebuilt(
         &mut self,
         document: &Document,
@@ -262,7 +265,7 @@ impl Catalog {
         change
     }
 
-    /// The replica lists a document as `state` has it. Returns the change, and the version that it listed before.
+    /// Updates a document's catalog entry and labels from `state`. Returns the change and the entry's previous version.
     fn list(&mut self, document: &Document, state: &DocumentState, position: u64) -> (Change, Option<u64>) {
         let mut entry = DocumentEntry::of(state, position);
         self.labels.share(&mut entry.labels);
@@ -274,85 +277,87 @@ impl Catalog {
         self.labels.change(document, listed, (!deleted).then_some(&*labels));
         let version = before.as_ref().map(|before| before.version);
         let created = before.as_ref().is_none_or(|before| before.deleted) && !deleted;
-        // The index counts who shares the labels.
+        // Drop this reference first, because `release` relies on the reference count.
         drop(labels);
         before.into_iter().for_each(|before| self.labels.unshare(before.labels));
         (Change { position, document: document.clone(), deleted, created }, version)
     }
 
-    /// The state of a document, if it is in memory.
+    /// Returns a document's state if it is cached.
     pub(in crate::replica) fn state(&self, document: &Document) -> Option<&Arc<DocumentState>> {
         self.states.get(document)
     }
 
-    /// The resource of a document, if the replica wrote it lately and has its state in memory.
+    /// Returns a document's cached JSON resource, if it was written recently and its state is still cached.
     pub(in crate::replica) fn view(&self, document: &Document) -> Option<&Arc<Value>> {
         self.views.get(document).filter(|_| self.states.contains_key(document))
     }
 
-    /// The replica keeps the resource of a document's present state. A site has no memory to spare for its reports.
+    /// Caches the JSON resource of a document's current state. Site-written documents are skipped, to save memory at
+    /// edges.
     pub(in crate::replica) fn keep_view(&mut self, document: &Document, resource: &Arc<Value>) {
         if let Some(state) = self.states.get(document).filter(|_| !document.is_site_written()) {
             self.views.keep(document, resource, state.bytes());
         }
     }
 
-    /// The replica takes the state of a document out of memory.
+    /// Removes a document's state from the cache and returns it.
     pub(in crate::replica) fn take_state(&mut self, document: &Document) -> Option<Arc<DocumentState>> {
         self.views.forget(document);
         self.states.remove(document)
     }
 
-    /// Peers told of these closings, and the replica has not taken them yet.
+    /// Returns the epoch fences received from peers that cannot be applied yet.
     pub(in crate::replica) fn told_closings(&self) -> &ToldClosings {
         &self.told_closings
     }
 
-    /// Peers told of these closings, and the replica has not taken them yet.
+    /// Returns the received epoch fences that cannot be applied yet, for modification.
     pub(in crate::replica) fn told_closings_mut(&mut self) -> &mut ToldClosings {
         &mut self.told_closings
     }
 
-    /// The replica keeps the state of a document that has not changed.
+    /// Puts an unchanged document state back into the cache.
     pub(in crate::replica) fn keep_state(&mut self, document: &Document, state: Arc<DocumentState>) {
         self.views.forget(document);
         self.states.insert(document.clone(), state);
     }
 
-    /// The replica drops the states of all documents from memory.
+    /// Evicts all document states from memory, including dirty ones.
     pub(in crate::replica) fn drop_states(&mut self) {
         self.states.clear();
     }
 
-    /// The replica drops from memory the states that are on disk.
+    /// Evicts the cached document states that are not dirty.
     pub(in crate::replica) fn drop_written_states(&mut self) {
         self.states.retain(|document, _| self.dirty.contains(document));
     }
 
-    /// The replica drops the states that are on disk if it keeps too many of them.
+    /// Evicts all clean document states if the cache exceeds its limit.
     pub(in crate::replica) fn trim_states(&mut self) {
         if self.states.len() > CACHED_DOCUMENTS_MAX + self.dirty.len() {
             self.drop_written_states();
         }
     }
 
-    /// The states of so many documents are newer than their records.
+    /// Returns the number of documents whose in-memory state is newer than their stored record.
     pub(in crate::replica) fn dirty_documents(&self) -> usize {
         self.dirty.len()
     }
 
-    /// The state of a document is newer than its record.
+    /// Returns whether a document's in-memory state is newer than its stored record.
     pub(in crate::replica) fn is_dirty(&self, document: &Document) -> bool {
         self.dirty.contains(document)
     }
 
-    /// The replica has executed the dirty documents of a scope from all their events.
+    /// Marks all dirty documents of a scope as rebuilt from their full history, so that the next flush writes them.
     pub(in crate::replica) fn note_rebuilt(&mut self, scope: &Scope) {
         self.dirty.all_rebuilt(scope);
     }
 
-    /// The record of a scope whose log is settled up to a position. It lists dirty documents as their records
-    /// have them.
+    /// Encodes the metadata record of a scope whose log is flushed up to a position.
+    ///
+    /// Dirty documents are listed with the version of their stored records.
     pub(in crate::replica) fn encode_scope(
         &self,
         scope: &Scope,
@@ -362,47 +367,47 @@ impl Catalog {
         self.scopes.get(scope).unwrap_or(&empty).encode(record_version(scope), settled, self.dirty.of(scope))
     }
 
-    /// The replica holds a chain up to `head`, staged or durable.
+    /// Advances a chain's head in the scope's staged version vector.
     pub(in crate::replica) fn advance(&mut self, scope: &Scope, chain: ChainId, head: Head) {
         self.scope_or_new(scope).vector.advance(chain, head);
     }
 
-    /// A commit has made durable what was staged of a scope. Returns what was durable before.
+    /// Promotes a scope's staged version vector to durable after a commit. Returns the previous durable state.
     pub(in crate::replica) fn commit(&mut self, scope: &Scope) -> Option<Durable> {
         Some(self.scopes.get_mut(scope)?.commit())
     }
 
-    /// The replica executed an event of a scope that says something of a key.
+    /// Records an enrolment or revocation that an event of a scope made.
     pub(in crate::replica) fn add_statement(&mut self, scope: &Scope, statement: Statement) {
         self.scope_or_new(scope).statements.push(statement);
     }
 
-    /// Keys of which events of a chain say something.
+    /// Returns the keys that a chain's events enrol or revoke.
     pub(in crate::replica) fn keys_named_in(&self, scope: &Scope, chain: &ChainId) -> BTreeSet<Author> {
         let statements = self.scopes.get(scope).into_iter().flat_map(|state| &state.statements);
         statements.filter(|said| said.chain == *chain).map(|said| said.key).collect()
     }
 
-    /// A checkpoint of a document covers these chains, each up to a place.
+    /// Records that a checkpoint of a document compacts these chains, each up to a sequence number.
     pub(super) fn cover(&mut self, document: &Document, chains: &[(ChainId, u64)]) {
         let key = (document.kind(), document.name().to_owned());
         let covered = self.scope_or_new(&document.scope()).covered.entry(key).or_default();
         chains.iter().for_each(|(chain, seq)| covered.raise(*chain, *seq));
     }
 
-    /// The replica forgets what checkpoints cover in a scope, and counts it again.
+    /// Removes and returns a scope's record of what its checkpoints compact, so that it can be recomputed.
     pub(super) fn take_covered(&mut self, scope: &Scope) -> Covered {
         self.scopes.get_mut(scope).map_or_else(Covered::new, |state| std::mem::take(&mut state.covered))
     }
 
-    /// Checkpoints cover so many more bytes of a scope's log.
+    /// Adds to the estimate of how many bytes of a scope's log are compacted and can be pruned.
     pub(in crate::replica) fn weigh_covered(&mut self, scope: &Scope, bytes: u64) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.weight.covered_bytes = state.weight.covered_bytes.saturating_add(bytes);
         }
     }
 
-    /// An author closed its boots from before a time. Returns the chains that count no more.
+    /// Applies an epoch fence to its scope's metadata. Returns the chains that it fences.
     pub(in crate::replica) fn close(&mut self, closing: &Closing, bytes: &Arc<[u8]>) -> BTreeSet<ChainId> {
         let chain = closing.chain();
         let before_ms = closing.before_ms();
@@ -420,19 +425,20 @@ impl Catalog {
         closed
     }
 
-    /// Authors closed boots in these scopes since this was last asked.
+    /// Returns and clears the scopes in which an epoch fence was applied since the last call.
     pub(in crate::replica) fn take_closed(&mut self) -> BTreeSet<Scope> {
         std::mem::take(&mut self.closed)
     }
 
-    /// A chain of a scope parts. The replica takes no gap of it any more.
+    /// Records that a chain has forked, and discards its unproven gaps.
     pub(in crate::replica) fn part(&mut self, scope: &Scope, chain: ChainId, head: Head) {
         let state = self.scope_or_new(scope);
         state.vector.advance(chain, head);
         state.told_gaps.forget(|told| *told == chain);
     }
 
-    /// A peer told of a gap. Returns a gap that the replica can take now, because checkpoints cover it.
+    /// Buffers a gap received from a peer. Returns a gap that can be accepted now, because checkpoints compact all its
+    /// events.
     pub(in crate::replica) fn tell_gap(&mut self, gap: Gap) -> Option<Gap> {
         let chain = gap.chain;
         let state = self.scope_or_new(&gap.scope);
@@ -442,7 +448,7 @@ impl Catalog {
         state.told_gaps.take(&chain, head, |gap| gap.last.seq <= covered)
     }
 
-    /// The longest gap that continues a chain and is proven, if peers told of one. The replica takes it.
+    /// Removes and returns the longest buffered gap that continues a chain and satisfies `is_proven`.
     pub(in crate::replica) fn take_gap(
         &mut self,
         scope: &Scope,
@@ -453,7 +459,7 @@ impl Catalog {
         state.told_gaps.take(chain, state.vector.head(chain), is_proven)
     }
 
-    /// The replica settled a scope's log up to a position, with so many more bytes.
+    /// Records that a scope's log is flushed to segments up to a position, which added `bytes` bytes.
     pub(super) fn note_settled(&mut self, scope: &Scope, position: u64, bytes: u64) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.weight.log_bytes = state.weight.log_bytes.saturating_add(bytes);
@@ -461,12 +467,12 @@ impl Catalog {
         }
     }
 
-    /// The log of a scope reaches up to a position, though the record of the scope does not say so.
+    /// Sets a scope's flushed position to the end of its segments, when its stored record is stale or lost.
     pub(in crate::replica) fn note_log_end(&mut self, scope: &Scope, position: u64) {
         self.scope_or_new(scope).settled = position;
     }
 
-    /// The replica wrote a scope's log again, without what checkpoints cover.
+    /// Records that a scope's log was rewritten without its compacted events, leaving `log_bytes` bytes.
     pub(super) fn note_pruned(&mut self, scope: &Scope, log_bytes: u64) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.rewrites += 1;
@@ -474,7 +480,7 @@ impl Catalog {
         }
     }
 
-    /// The replica wrote a scope's log again, with what was missing. The log now ends at a position.
+    /// Records that a repair rewrote a scope's log with the recovered events, and that it now ends at a position.
     pub(in crate::replica) fn note_mended(&mut self, scope: &Scope, settled: u64) {
         if let Some(state) = self.scopes.get_mut(scope) {
             state.settled = settled;
@@ -482,9 +488,9 @@ impl Catalog {
         }
     }
 
-    /// The replica lists documents as newer than their records.
+    /// Sets these documents' catalog versions ahead of their stored records.
     ///
-    /// It then executes them from all their events, also if it stops before.
+    /// That makes the records look stale, so the documents are rebuilt from their history even after a crash.
     pub(in crate::replica) fn outdate<'d>(
         &mut self,
         documents: impl Iterator<Item = &'d Document>,
@@ -497,30 +503,32 @@ impl Catalog {
         }
     }
 
-    /// A scrub has read all of a scope.
+    /// Stores the result of a completed scrub of one scope.
     pub(in crate::replica) fn note_scrubbed(&mut self, found: &Scrubbed) {
         if let Some(state) = self.scopes.get_mut(&found.scope) {
             state.scrubbed = Some(found.clone());
         }
     }
 
-    /// The replica forgot a site, and the next commit tells what was durable of it before.
+    /// Carries a decommissioned site's previous durable state into its new era, so that the next commit can report it.
     pub(in crate::replica) fn begin_era(&mut self, scope: &Scope, before: Durable, rewrites: u64) {
         let state = self.scope_or_new(scope);
         (state.durable, state.digest, state.rewrites) = (before.vector, before.digest, rewrites);
     }
 
-    /// The replica is about to write the records of the documents that it executed from all their events.
+    /// Returns the documents that were rebuilt from their full history and marks them clean. The caller must write
+    /// them.
     pub(super) fn take_rebuilt(&mut self) -> Vec<Document> {
         self.dirty.take_rebuilt()
     }
 
-    /// The replica is about to write the records of a scope's documents that changed up to a position.
+    /// Returns a scope's documents that have been dirty since `until` or earlier and marks them clean. The caller must
+    /// write them.
     pub(super) fn take_dirty(&mut self, scope: &Scope, until: u64) -> Vec<Document> {
         self.dirty.take(scope, until)
     }
 
-    /// Events of a document may build on events that the replica has dropped.
+    /// Returns whether a document's events may depend on pruned events, because of a checkpoint or an epoch fence.
     pub(in crate::replica) fn is_checkpointed(&self, document: &Document) -> bool {
         if self.past(document) == Past::Closed {
             return true;
@@ -529,27 +537,27 @@ impl Catalog {
         self.scope(&document.scope()).is_some_and(|state| state.covered.contains_key(&key))
     }
 
-    /// The replica holds more of a site than the record that it was decommissioned.
+    /// Returns whether the replica stores any event of a site other than its tombstone.
     pub(in crate::replica) fn holds_site(&self, scope: &Scope) -> bool {
         let events = self.scope(scope).map_or(0, |state| state.vector.events());
         events > u64::from(self.era(scope) > 0)
     }
 
-    /// The era of a site: how often a site of that name was decommissioned.
+    /// Returns the current era of a site's scope: how often a site of that name has been decommissioned.
     pub(in crate::replica) fn era(&self, scope: &Scope) -> u16 {
         self.scope(scope).map_or(0, |state| site_tombstone::era(scope, &state.vector))
     }
 
-    /// What a peer's vector says of a scope in its present era. It says nothing if it is of an earlier one.
+    /// Returns a peer's version vector of a scope, or an empty one if it belongs to an earlier era.
     pub(in crate::replica) fn without_past(&self, scope: &Scope, vector: Vector) -> Vector {
         let held = self.era(scope);
         if held > 0 && site_tombstone::era(scope, &vector) < held { Vector::default() } else { vector }
     }
 
-    /// What the replica holds of the past of a document.
+    /// Returns whether a document's history is complete, or may lack events of fenced writer epochs.
     ///
-    /// A closing may have to wait for what was built on the boots that it closes. The peers that send that
-    /// have dropped the boots.
+    /// A pending fence counts too: it may be waiting for events that depend on the fenced epochs, which the sending
+    /// peers have already dropped.
     pub(in crate::replica) fn past(&self, document: &Document) -> Past {
         let scope = document.scope();
         let is_told = || self.told_closings.has_any_of(&scope);
@@ -557,13 +565,13 @@ impl Catalog {
         if document.is_site_written() && (is_taken() || is_told()) { Past::Closed } else { Past::Whole }
     }
 
-    /// The last scrub of a scope found this. `None` if the scope's vector has changed since.
+    /// Returns the result of a scope's last scrub, or `None` if its version vector has changed since.
     pub(in crate::replica) fn scrubbed(&self, scope: &Scope) -> Option<&Scrubbed> {
         let state = self.scope(scope)?;
         state.scrubbed.as_ref().filter(|found| found.digest == state.digest)
     }
 
-    /// The scopes of which the replica holds something durably, in order, from the first behind `after`.
+    /// Iterates in order over the scopes after `after` that have durable events.
     pub(in crate::replica) fn scopes_after(
         &self,
         after: Option<&Scope>,
@@ -572,23 +580,23 @@ impl Catalog {
         self.scopes_from(from).filter(|(_, state)| !state.durable.is_empty()).map(|(scope, _)| scope)
     }
 
-    /// The replica holds this of a scope durably.
+    /// Returns the version vector of a scope's durable events.
     pub(in crate::replica) fn vector(&self, scope: &Scope) -> Vector {
         self.scope(scope).map_or_else(Vector::default, |state| state.durable.clone())
     }
 
-    /// The digest of a scope's durable vector. It is zero if the replica holds nothing.
+    /// Returns the digest of a scope's durable version vector, which is zero for an empty scope.
     pub(in crate::replica) fn digest(&self, scope: &Scope) -> Digest {
         self.scope(scope).map_or_else(Digest::default, |state| state.digest)
     }
 }
 
-/// A chain belongs to the boots of an author from before a time.
+/// Returns whether a chain belongs to one of `author`'s fenceable writer epochs that started before `before_ms`.
 pub(in crate::replica) fn is_closed_by(chain: &ChainId, author: &Author, before_ms: u64) -> bool {
     chain.author == *author && chain.started_before(before_ms)
 }
 
-/// The document of a scope with this kind and name.
+/// Builds the identity of a document from its kind, its name and its scope's namespace.
 pub(crate) fn document_in(scope: &Scope, kind: Kind, name: &str) -> Result<Document, NameError> {
     Document::new(kind, scope.namespace().unwrap_or_default(), name)
 }

@@ -1,4 +1,4 @@
-//! The replica notes here which records it could not read when it opened.
+//! Tracks the stored records that were unreadable when the replica opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -8,15 +8,15 @@ use crate::name::Scope;
 use crate::replica::held::catalog::scope::{ScopeState, read_scope};
 use crate::store::{Order, Store, StoreError, keys, scan_around};
 
-/// Damage that the replica met when it opened.
+/// The unreadable records found while opening a replica, and what must be rebuilt because of them.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Damage {
     pub(in crate::replica) keys: Vec<Vec<u8>>,
-    /// The replica rebuilds these scopes from their logs.
+    /// Scopes that must be rebuilt from their logs.
     pub(in crate::replica) scopes: Vec<Scope>,
-    /// Whether some of them were written by an older version.
+    /// Whether some scope records were written by an older release.
     pub(in crate::replica) is_older: bool,
-    /// Whether positions may have been lost.
+    /// Whether the high-water mark of log positions may have been lost.
     pub(in crate::replica) is_position_lost: bool,
 }
 
@@ -26,7 +26,7 @@ impl Damage {
         self.keys.push(key.to_vec());
     }
 
-    /// Takes the position that was kept, if it could be read.
+    /// Returns the stored high-water mark of positions, or records its loss and returns 0 if it was unreadable.
     pub(in crate::replica) fn position(&mut self, kept: Option<u64>) -> u64 {
         if kept.is_none() {
             self.note(keys::POSITION, "the last position");
@@ -35,8 +35,8 @@ impl Damage {
         kept.unwrap_or(0)
     }
 
-    /// Reads the records of scopes. A scope whose record is damaged or older starts empty, except for the end of its
-    /// log. The replica rebuilds it from there.
+    /// Loads all scope records. A scope whose record is damaged or of an older version starts empty, except for the end
+    /// position of its log, and is listed for a rebuild.
     pub(in crate::replica) fn read_scopes(
         &mut self,
         store: &dyn Store,
@@ -91,18 +91,18 @@ impl Damage {
             scopes.insert(scope.clone(), state);
             self.scopes.push(scope);
         }
-        // Who may write is told in the fleet's scope, for all others.
+        // Rebuild the fleet scope first, because its enrolments decide who may write in all others.
         self.scopes.sort_by_key(|scope| (*scope != Scope::fleet(), scope.clone()));
         Ok(scopes)
     }
 }
 
-/// What was found before the log is opened.
+/// The results of the recovery that runs before the log is opened.
 pub(in crate::replica) struct Prepared {
     /// Whether all scopes have to be rebuilt.
     pub(in crate::replica) is_anew: bool,
-    /// Below it no position is given out.
+    /// The highest position assigned so far. New positions start above it.
     pub(in crate::replica) position: u64,
-    /// Of which scopes the tail holds something.
+    /// Scopes that have entries in the shared log.
     pub(in crate::replica) in_tail: BTreeSet<Scope>,
 }

@@ -27,16 +27,16 @@ use record::{ChainNumbers, Term};
 pub(in crate::replica) use record::EntryRecord;
 pub(in crate::replica) use scan::NameRange;
 
-/// Most unchanged records in memory. The cache is emptied at this limit and at the next.
+/// Maximum number of clean records in memory. The cache is emptied at this limit or at `CACHED_BYTES_MAX`.
 const CACHED_RECORDS_MAX: usize = 256;
-/// Most bytes of these records in their stored form.
+/// Maximum stored size in bytes of the clean records in memory.
 const CACHED_BYTES_MAX: usize = 1 << 20;
-/// Bytes at which a batch of records is applied.
+/// Size in bytes at which a batch of records is applied to the store.
 const BATCH_BYTES: usize = 1 << 20;
 /// The value of a record that is too large for the store. Reading it rebuilds the entry from the log.
 const OVERSIZED_RECORD: [u8; 1] = [ENTRY_RECORD_VERSION];
 
-/// What memory holds of entries.
+/// The in-memory state of entries: dirty records and caches.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct EntryTable {
     dirty: BTreeMap<Document, DirtyEntry>,
@@ -58,7 +58,7 @@ struct DirtyEntry {
     is_reindexed: bool,
 }
 
-/// Records as the store has them. `None` says that it has none.
+/// A cache of stored entry records. `None` caches the absence of a record.
 #[derive(Debug, Default)]
 struct RecordCache {
     records: BTreeMap<Document, Option<Arc<EntryRecord>>>,
@@ -81,13 +81,13 @@ impl EntryTable {
         self.dirty.len()
     }
 
-    /// Frees the memory of records and events that the store has too.
+    /// Evicts the cached records and events, which can be read from the store again.
     pub(in crate::replica) fn drop_caches(&mut self) {
         self.clean.take();
         self.groups.take();
     }
 
-    /// Drops all that memory holds of a scope.
+    /// Drops all in-memory state of a scope's entries.
     pub(super) fn forget(&mut self, scope: &Scope) {
         if scope.is_entries() {
             self.dirty.retain(|document, _| document.scope() != *scope);
@@ -131,7 +131,7 @@ impl Held {
         Ok(record)
     }
 
-    /// Returns an entry's record as [`Held::entry_record`] does, but leaves the cache to writers.
+    /// Returns an entry's record as [`ReplicaStorage::entry_record`] does, without adding it to the cache.
     pub(in crate::replica) fn peek_entry(
         &self,
         document: &Document,
@@ -151,7 +151,7 @@ impl Held {
         }
     }
 
-    /// Returns an entry's record, and replaces an unreadable one by a scan of the log unless that has holes too.
+    /// Returns an entry's record, rebuilding an unreadable one from the log unless the log has holes too.
     pub(in crate::replica) fn load_entry(
         &self,
         document: &Document,
@@ -222,7 +222,8 @@ impl Held {
         Ok(())
     }
 
-    /// Writes the records that lack an event up to the position that `until` gives for their scope. Returns how many.
+    /// Writes the records that have been dirty since the position that `until` gives for their scope. Returns their
+    /// number.
     ///
     /// Nothing may be staged, because no record may be ahead of the log.
     pub(in crate::replica) fn write_entries(
@@ -287,9 +288,9 @@ impl DirtyEntry {
         (!self.record.positions.is_empty()).then(|| Arc::clone(&self.record))
     }
 
-    /// Writes the record after everything that it needs, and before the removal of its old terms.
+    /// Writes the record after the index records that it needs, and before deleting its old index terms.
     ///
-    /// They usually share a batch. If a crash separates them, an index only has keys that readers ignore.
+    /// They usually share a batch. If a crash separates them, an index is left only with keys that readers ignore.
     fn write(
         mut self,
         document: &Document,
@@ -325,7 +326,7 @@ impl DirtyEntry {
     }
 }
 
-/// Changes that reach the store in order, in as few batches as its limits allow.
+/// Applies changes to the store in order, in as few batches as its limits allow.
 struct Batches<'s> {
     store: &'s mut dyn Store,
     batch: Batch,

@@ -1,10 +1,10 @@
-//! The replica forgets a scope, and deletes all that it holds of it.
+//! Evicts a scope: deletes all its data from the store.
 //!
-//! That takes several batches, and a crash may come between any two. So the first batch puts a mark. The last one takes
-//! the mark away together with the scope's record. The next start finishes what a mark tells of. Otherwise what is left
-//! would come back with the scope.
+//! That takes several batches, with a possible crash between any two. The first batch therefore writes a marker, and
+//! the last deletes it together with the scope's record. The next start finishes any marked eviction, since the
+//! leftovers would otherwise reappear with the scope.
 //!
-//! Positions never go back. The replica keeps the highest that it gave out.
+//! Positions are never reused, so the highest assigned one is persisted.
 
 use std::ops::ControlFlow;
 
@@ -14,9 +14,9 @@ use crate::replica::held::{Held, keep_position};
 use crate::store::{Batch, Order, Store, StoreError, keys, scan_around};
 
 impl Held {
-    /// The replica deletes all that it holds of a scope. The next flush makes that durable.
+    /// Deletes all data of a scope from memory and from the store. The next fsync makes that durable.
     ///
-    /// Nothing of the scope may be staged or in the tail of the log.
+    /// The scope must have no staged entries and none in the shared log.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let Some(statements) = self.catalog.forget(scope) else { return Ok(()) };
         self.entries.forget(scope);
@@ -33,8 +33,9 @@ impl Held {
     }
 }
 
-/// Finishes what was begun before the store was closed, and returns the position below which none is given out:
-/// `None` if it was in a record that is damaged.
+/// Finishes the evictions that were interrupted when the store was closed.
+///
+/// Returns the high-water mark of log positions, or `None` if the record that held it is damaged.
 pub(in crate::replica) fn finish(store: &mut dyn Store) -> Result<Option<u64>, StoreError> {
     let mut marks = vec![];
     let range = keys::EVICTION.all();
@@ -121,7 +122,7 @@ mod tests {
         assert_eq!(open(disk, HUB, 2).position(), before, "though the newest events left");
     }
 
-    /// The store fails at each batch in turn, and the node stops there.
+    /// Injects a store failure at each batch in turn, at which the node crashes.
     #[test]
     fn a_crash_while_forgetting_leaves_the_scope_whole_or_nothing_of_it() {
         let mut whole = 0;

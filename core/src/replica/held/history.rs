@@ -1,4 +1,4 @@
-//! The replica reads events from its log, with those that the log does not have yet.
+//! Reads events and document histories from the log, including staged and recovered events that are not in it yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -21,31 +21,31 @@ use crate::store::StoreError;
 pub struct HistoryEntry {
     /// The event.
     pub event: Arc<Event>,
-    /// Whether it counts.
+    /// Whether the event takes effect or is invalidated.
     pub effect: Effect,
     /// Its position in this replica's log.
     pub position: u64,
 }
 
-/// A stretch of one scope's events.
+/// One page of a scope's events.
 #[derive(Debug, Clone, Default)]
 pub struct EventsRead {
-    /// The events in the order in which this replica took them, which is a causal order.
+    /// The events in this replica's log order, which is a causal order.
     pub entries: Vec<HistoryEntry>,
-    /// Where to go on: pass it as `after`.
+    /// The position to continue from: pass it as `after`.
     pub next: u64,
-    /// Whether the log of the scope ended.
+    /// Whether the read reached the end of the scope's log.
     pub end: bool,
 }
 
 impl Held {
-    /// The events of a document in the order in which this replica took them, staged ones included.
+    /// Returns a document's events in log order, including staged ones.
     pub(in crate::replica) fn history(&self, document: &Document) -> Result<Vec<HistoryEntry>, StoreError> {
         let mut histories = self.histories(&document.scope(), &BTreeSet::from([document]))?;
         Ok(histories.remove(document).unwrap_or_default())
     }
 
-    /// The same for several documents of one scope, at the cost of one scan. Entries have an index instead.
+    /// Returns the histories of several documents of one scope, with one log scan or, for entries, from their index.
     pub(in crate::replica) fn histories(
         &self,
         scope: &Scope,
@@ -84,7 +84,7 @@ impl Held {
             event: Arc::clone(event),
             position,
         };
-        // What the replica got back has no place in the log yet. Other events can build on it already.
+        // Recovered events are not in the log yet, but other events may already depend on them.
         for fault in self.missing.faults(scope) {
             fault.events().filter(is_wanted).for_each(|event| keep(row(event, fault.after())));
         }
@@ -118,7 +118,7 @@ impl Held {
         Ok(histories)
     }
 
-    /// The event at a position of a scope's log, unless it is not there (any more). Costs one read.
+    /// Returns the event at a position of a scope's log, or `None` if there is none or it was pruned. Costs one read.
     pub(in crate::replica) fn event_at(
         &self,
         scope: &Scope,
@@ -127,7 +127,7 @@ impl Held {
         Ok(self.record_at(scope, position)?.into_iter().find(|entry| entry.position == position))
     }
 
-    /// The events that share a group with the one at a position of a scope's log. Costs one read.
+    /// Returns the events of the group that contains a position of a scope's log. Costs one read.
     pub(in crate::replica) fn record_at(
         &self,
         scope: &Scope,
@@ -140,8 +140,7 @@ impl Held {
         }
     }
 
-    /// Reads the events of a scope after a position, about `bytes_max` bytes of its durable log but at least
-    /// one record. Costs what it reads.
+    /// Reads a scope's durable events after a position: about `bytes_max` bytes of log, and at least one record.
     pub(in crate::replica) fn events(
         &self,
         scope: &Scope,
@@ -156,7 +155,7 @@ impl Held {
         Ok(EventsRead { entries, next: read.next, end: read.end })
     }
 
-    /// The events of one entry of the log.
+    /// Decodes the events of one log entry, each with its effect and position.
     fn events_of(&self, entry: &Entry) -> Result<Vec<HistoryEntry>, StoreError> {
         let Record::Group(group) = self.decode(&entry.bytes)? else { return Ok(vec![]) };
         let event = |event: &Arc<Event>| HistoryEntry {
@@ -167,7 +166,7 @@ impl Held {
         Ok(group.events().map(event).collect())
     }
 
-    /// The replica visits every record of a scope that it holds, staged ones included.
+    /// Visits every decodable record in a scope's log, including staged ones.
     pub(in crate::replica) fn visit_held(
         &self,
         scope: &Scope,
@@ -187,7 +186,7 @@ impl Held {
         Ok(())
     }
 
-    /// The ids of the events that the replica holds of a chain, up to a place. Costs the scope's log.
+    /// Returns the ids of a chain's stored events up to `to_seq`, by sequence number. Scans the scope's log.
     pub(in crate::replica) fn own_ids(
         &self,
         scope: &Scope,
@@ -203,7 +202,7 @@ impl Held {
                 Record::Group(group) => {
                     let places = group.items().iter().zip(group.first_seq()..);
                     places.filter(|(_, seq)| *seq <= to_seq).for_each(|(item, seq)| {
-                        // A stray beyond the place names those before it in its own way, and came later.
+                        // The first id wins: a later group from another branch of a fork may list different ids.
                         ids.entry(seq).or_insert(item.id());
                     });
                 }
@@ -216,7 +215,7 @@ impl Held {
         Ok(ids)
     }
 
-    /// The events by which an author names members, staged ones included. Costs the logs of the scopes in which it
+    /// Returns an author's `Member` events, which enrol nodes, including staged ones. Scans every scope in which it
     /// wrote.
     pub(in crate::replica) fn members_named_by(
         &self,
@@ -243,7 +242,7 @@ impl Held {
         Ok(events)
     }
 
-    /// The last places that the replica holds of a key's chains.
+    /// Returns the last durable sequence number of each of a key's chains, as cutoffs for revoking it.
     pub(in crate::replica) fn written_by(&self, key: &Author) -> Standing {
         let mut written = Standing::default();
         for (scope, state) in self.catalog.scopes() {
@@ -256,7 +255,7 @@ impl Held {
         written
     }
 
-    /// The encoded records by which the fleet's authority revokes a key, for a peer that is told nothing else.
+    /// Returns the encoded records that prove a key's revocation, reduced so that they reveal nothing else to the peer.
     pub(in crate::replica) fn proof_of_revocation(&self, key: &Author) -> Result<Vec<Vec<u8>>, StoreError> {
         let proofs = self.authority.proofs_of_revocation(key);
         if proofs.is_empty() {
@@ -279,7 +278,7 @@ impl Held {
         Ok(proofs.iter().find_map(whole).unwrap_or_default())
     }
 
-    /// Names the events that stand last of what a hub's key wrote.
+    /// Builds the pinned heads for revoking a hub's key with these cutoffs. Keys of sites get none.
     pub(in crate::replica) fn heads_that_stand(
         &self,
         key: &Author,

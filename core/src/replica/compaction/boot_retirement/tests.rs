@@ -54,13 +54,13 @@ fn starts(node: &mut Node, count: u64, hub: &mut Node) {
     }
 }
 
-/// The hubs, and the edge as a site's node boots.
+/// Returns two hubs, and an edge that runs in a fenceable writer epoch.
 fn fleet_of_boots() -> (Node, Node, Node) {
     let (a, b, edge) = fleet();
     (a, b, restart(&edge, 100))
 }
 
-/// What is kept of the site in memory and on disk, in the order of the assertions below.
+/// Measures the site's footprint in memory and on disk, in the order of the assertions below.
 fn size(node: &mut Node) -> [usize; 5] {
     node.settle().unwrap();
     let bytes = |prefix: &[u8]| {
@@ -143,7 +143,7 @@ fn a_peer_offline_for_a_year_hears_once_of_retired_boots_and_returns_none_of_the
     assert_eq!((model(&dark, "m1"), model(&dark, "m2")), (model(&edge, "m1"), json!("from before")));
 }
 
-/// Whoever begins with nothing is told of closed boots before the checkpoints that list them.
+/// An empty replica receives the epoch fence before the checkpoints that refer to it.
 #[test]
 fn a_newcomer_is_served_in_one_pass() {
     let (mut hub, _, mut edge) = fleet_of_boots();
@@ -162,13 +162,13 @@ fn a_newcomer_is_served_in_one_pass() {
     same(&hub, &newcomer);
 }
 
-/// The original is started again and again while the copy runs on, and both are at work.
+/// The original restarts repeatedly while its clone keeps running, and both write.
 #[test]
 fn a_copy_writes_its_offline_events_again_when_its_boot_is_retired() {
     let (mut hub, _, mut edge) = fleet_of_boots();
     says(&mut edge, "m2", "together");
     carry(&edge, &mut hub);
-    // Its clock is behind.
+    // The clone's clock is behind.
     let mut copy = restart(&edge, 99);
     says(&mut copy, "m2", "by the copy");
     says(&mut copy, "m3", "by the copy alone");
@@ -235,7 +235,7 @@ fn a_clock_that_goes_back_does_not_make_an_old_boot() {
     assert_ne!(again.boot(), edge.boot());
 }
 
-/// All of its later boots would else seem to have started at the same time.
+/// Otherwise all later writer epochs would appear to have started at the same time.
 #[test]
 fn a_boot_after_a_clock_went_back_is_retired_like_any_other() {
     let (_, _, edge) = fleet_of_boots();
@@ -249,7 +249,7 @@ fn a_boot_after_a_clock_went_back_is_retired_like_any_other() {
     assert_eq!(own, POLICY.boots_kept + 1, "and that of the checkpoints");
 }
 
-/// What is missing may be what a checkpoint should have carried.
+/// The unreadable events may be ones that a checkpoint should include.
 #[test]
 fn boots_stay_open_while_something_of_the_site_cannot_be_read() {
     let (mut hub, _, mut edge) = fleet_of_boots();
@@ -288,7 +288,7 @@ fn a_copy_repeats_its_offline_delete_and_create() {
     assert_eq!(hub.get(&machine).unwrap().unwrap().resource["spec"], json!({"model": "new"}));
 }
 
-/// Its heads are here, and yet it says to cover what nobody has told of.
+/// The checkpoint's dependencies are present, but it refers to an epoch fence that has not arrived.
 #[test]
 fn a_checkpoint_with_retired_boots_waits_for_their_retirement() {
     let (mut hub, _, mut edge) = fleet_of_boots();
@@ -306,11 +306,11 @@ fn a_checkpoint_with_retired_boots_waits_for_their_retirement() {
     );
 }
 
-/// A copy is told of two closings at once, writes again what the first one takes, and goes on.
+/// A clone receives two fences at once, rewrites the values that the first one drops, and continues.
 #[test]
 fn records_around_boot_retirements_have_positions_of_their_own() {
     let (mut hub, _, mut edge) = fleet_of_boots();
-    // Closings are taken in the order of keys.
+    // Fences are applied in the order of their authors' keys.
     let second = (10..).find(|number| author(*number) > author(EDGE)).unwrap();
     let spec = json!({"key": author(second).to_string(), "role": "edge", "node": "n2"});
     put(&mut hub, Kind::Member, "acme", "store-17.n2", json!({"spec": spec}));
@@ -377,7 +377,7 @@ fn a_node_retires_neither_boots_of_others_nor_those_of_operators() {
     put(&mut a, Kind::Override, "acme", "store-17.ops", spec);
     a.commit().unwrap();
     let before = a.vector(&site());
-    // Another site's node signs in its own name, a hub in its own.
+    // Fences signed by other keys apply only to those keys' own epochs.
     for key in [1, 2] {
         let closing = Closing::sign(&crate::testing::key(key), a.fleet(), site(), 1 << 40, Vector::default());
         let merged = b.merge(&[Record::Closing(Box::new(closing)).encode()]).unwrap();
@@ -392,7 +392,7 @@ fn a_node_retires_neither_boots_of_others_nor_those_of_operators() {
     let stranger = Closing::sign(&crate::testing::key(40), a.fleet(), site(), 1 << 40, Vector::default());
     let merged = a.merge(&[Record::Closing(Box::new(stranger)).encode()]).unwrap();
     assert!(matches!(merged.wanted[..], [Want::Enrolment { .. }]));
-    // And a site's boot carries nothing but what the site says of itself.
+    // A site's writer epoch may contain only documents that the site writes about itself.
     let profile = document(Kind::Profile, "p");
     let refused = edge.write(Write::new(profile, ChangeRequest::Delete, "ann", 1));
     assert!(matches!(refused, Err(WriteError::Forbidden(_))));
@@ -416,7 +416,7 @@ fn a_lost_boot_retirement_is_restored() {
         .rewrite(&site(), |entries| entries.into_iter().filter(|e| !e.chain.is_closing()).collect())
         .unwrap();
     assert_eq!(closings(&hub), 0);
-    // Between two writes that are signed together.
+    // The fence is restored between two writes of the same commit.
     let note = |hub: &mut Node, name| {
         let spec = json!({"reason": "INC-1", "permanent": true, "values": {"note": name}});
         put(hub, Kind::Override, "acme", &format!("store-17.{name}"), json!({"spec": spec}));
@@ -429,7 +429,7 @@ fn a_lost_boot_retirement_is_restored() {
     same(&hub, &crate::testing::open(hub.store().fork(), 1, 9));
 }
 
-/// The store fails at each batch in turn, and the node stops there.
+/// Injects a store failure at each batch in turn, at which the node crashes.
 #[test]
 fn a_crash_between_any_two_steps_loses_nothing() {
     let (mut hub, _, mut edge) = fleet_of_boots();

@@ -14,8 +14,8 @@ const REVOKED: u16 = 2;
 const OTHER: u16 = 4;
 const KINDS: [Kind; 2] = [Kind::Profile, Kind::App];
 
-/// A hub that holds what another wrote, half of it in one scope and half in one scope each; and the authority, which
-/// has revoked that other hub and says that nothing of it stands.
+/// Returns a hub that stores a second hub's documents (half in one scope, half in a scope each), and the authority,
+/// which has revoked that second hub with all its events.
 fn revoked(documents: usize) -> (Replica<MemoryStore>, Replica<MemoryStore>) {
     let hubs = [("hub-a", HUB), ("hub-b", REVOKED), ("hub-c", OTHER)];
     let fleet = enrolled(&hubs, &[]);
@@ -52,7 +52,7 @@ fn listed(node: &Replica) -> usize {
     KINDS.iter().map(|kind| node.names(*kind, None, &LabelSelector::new()).len()).sum()
 }
 
-/// Goes on until nothing is outdated; returns in how many steps.
+/// Runs replay steps until nothing is outdated, and returns their number.
 fn finish(node: &mut Replica) -> usize {
     let mut steps = 0;
     while node.execute_outdated().unwrap() {
@@ -79,7 +79,7 @@ fn a_commit_that_learns_of_a_revocation_costs_the_same_whatever_the_key_wrote() 
             (hub.outdated(), listed(&hub)),
             (documents - DOCUMENTS_AT_ONCE, documents - DOCUMENTS_AT_ONCE)
         );
-        // Who reads one gets it as it is, and who compares replicas finds them the same.
+        // A single read returns the current state, and the replicas already compare as equal.
         let last = hub.names(Kind::App, None, &LabelSelector::new()).pop().unwrap();
         assert!(hub.get(&last).unwrap().is_none());
         for scope in hub.scopes() {
@@ -102,7 +102,7 @@ fn a_commit_that_learns_of_a_revocation_costs_the_same_whatever_the_key_wrote() 
     }
 }
 
-/// Whoever takes the events after the revocation sees nothing of the incarnations that the revoked key began.
+/// A replica that receives the events after the revocation never sees the incarnations that the revoked key created.
 #[test]
 fn events_on_incarnations_that_a_revocation_withdraws_are_taken() {
     let fleet = enrolled(&[("hub-a", HUB), ("hub-b", REVOKED), ("hub-c", OTHER)], &[]);
@@ -164,7 +164,7 @@ fn a_write_to_an_outdated_document_sees_its_current_state() {
     finish(&mut other);
     carry(&authority, &mut hub);
     let outdated = hub.outdated();
-    // Both make anew what nobody who counts has ever made: of the last documents, whose turn has not come.
+    // Both recreate documents whose creation is now invalid, among those that the replay pass has not reached.
     for number in 290..300 {
         let node = if number % 3 == 0 { &mut hub } else { &mut other };
         write(node, number);
@@ -193,7 +193,7 @@ fn outdated_documents_are_read_together_as_one_by_one() {
         let kind = KINDS[1 - number % 2];
         Document::new(kind, "acme", &format!("d{number:04}")).unwrap()
     };
-    // Of what somebody else has written as well, that stays.
+    // Documents that another author also wrote survive the revocation.
     for number in (0..300).step_by(3) {
         let spec = match number % 2 {
             0 => json!({"description": "y"}),
@@ -204,7 +204,7 @@ fn outdated_documents_are_read_together_as_one_by_one() {
     hub.commit().unwrap();
     carry(&authority, &mut hub);
     assert!(hub.outdated() > 200, "{}", hub.outdated());
-    // Of several scopes in turn.
+    // The documents alternate between scopes.
     let documents: Vec<Document> = (0..300).map(document).collect();
     let mut together = vec![];
     let mut note = |view: View| {
@@ -217,8 +217,8 @@ fn outdated_documents_are_read_together_as_one_by_one() {
     assert_eq!(together.len(), 100);
 }
 
-/// The store fails at one batch or another, and the node stops there: once with all that was applied on its disk, once
-/// with what was flushed. Of the first batches each has its turn; later ones are alike.
+/// Crashes the node at a failing batch, once keeping all applied writes and once only the fsynced ones. Each early
+/// batch is tried; later ones are alike.
 #[test]
 #[ignore = "second tier: large"]
 fn a_crash_at_any_time_ends_in_the_same_documents() {
@@ -249,7 +249,7 @@ fn a_crash_at_any_time_ends_in_the_same_documents() {
     }
 }
 
-/// Learns of the revocation, lets the event that says so leave the tail, and executes what is outdated.
+/// Merges the revocation, flushes its event to segments, and replays the outdated documents.
 fn work(node: &mut Replica, authority: &Replica<MemoryStore>) -> Result<(), StoreError> {
     let entries = authority.log(&Scope::fleet(), 0, usize::MAX)?.entries;
     let records: Vec<_> = entries.iter().map(|entry| entry.bytes.clone()).collect();

@@ -1,32 +1,32 @@
-//! The replica notes which documents are newer than their records, and since when.
+//! Tracks dirty documents: those whose in-memory state is newer than their stored record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::name::{Document, Kind, Scope};
 use crate::replica::held::catalog::document_in;
 
-/// The first change that a document's record lacks.
+/// The first change that a dirty document's stored record lacks.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::replica) struct Since {
     pub(in crate::replica) position: u64,
-    /// The position that the record has executed; `None` if there is no record yet.
+    /// The position that the stored record reflects, or `None` if there is no record yet.
     pub(in crate::replica) recorded: Option<u64>,
 }
 
-/// Those of one scope, by kind and name.
+/// The dirty documents of one scope, by kind and name.
 pub(in crate::replica) type DirtyInScope = BTreeMap<(Kind, String), Since>;
 
-/// The replica has yet to write the records of these documents.
+/// The documents whose stored records have yet to be written.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Dirty {
     scopes: BTreeMap<Scope, DirtyInScope>,
     count: usize,
-    /// The replica executed these from all their events, maybe for an event of another scope.
+    /// The dirty documents that were rebuilt from their full history, possibly because of an event in another scope.
     rebuilt: BTreeSet<Document>,
 }
 
 impl Dirty {
-    /// A document changed at a position. One that waits already goes on waiting since its first change.
+    /// Marks a document as dirty since `position`. A document that is already dirty keeps its earlier position.
     pub(in crate::replica) fn note(&mut self, document: &Document, position: u64, recorded: Option<u64>) {
         let key = (document.kind(), document.name().to_owned());
         let count = &mut self.count;
@@ -36,18 +36,18 @@ impl Dirty {
         });
     }
 
-    /// The replica executed a document that waits from all its events.
+    /// Marks a dirty document as rebuilt from its full history.
     pub(super) fn note_rebuilt(&mut self, document: &Document) {
         self.rebuilt.insert(document.clone());
     }
 
-    /// The replica executed all that waits of a scope from all its events.
+    /// Marks all dirty documents of a scope as rebuilt from their full history.
     pub(super) fn all_rebuilt(&mut self, scope: &Scope) {
         let documents = self.scopes.get(scope).into_iter().flat_map(BTreeMap::keys);
         self.rebuilt.extend(documents.filter_map(|(kind, name)| document_in(scope, *kind, name).ok()));
     }
 
-    /// The documents of a scope that have waited since `until` or longer. They count as written.
+    /// Removes and returns a scope's documents that have been dirty since position `until` or earlier.
     pub(in crate::replica) fn take(&mut self, scope: &Scope, until: u64) -> Vec<Document> {
         let Some(documents) = self.scopes.get_mut(scope) else { return vec![] };
         let mut taken = vec![];
@@ -67,7 +67,7 @@ impl Dirty {
         taken
     }
 
-    /// The documents that the replica executed from all their events. They count as written.
+    /// Removes and returns the dirty documents that were rebuilt from their full history.
     pub(in crate::replica) fn take_rebuilt(&mut self) -> Vec<Document> {
         let taken = std::mem::take(&mut self.rebuilt);
         for document in &taken {
@@ -83,7 +83,7 @@ impl Dirty {
         taken.into_iter().collect()
     }
 
-    /// Those of a scope, if there are any.
+    /// Returns the dirty documents of a scope, if there are any.
     pub(in crate::replica) fn of(&self, scope: &Scope) -> Option<&DirtyInScope> {
         self.scopes.get(scope)
     }

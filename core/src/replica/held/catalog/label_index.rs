@@ -8,20 +8,20 @@ use crate::document::DocumentState;
 use crate::json::pointer::unescape;
 use crate::name::{Document, Kind};
 
-/// Labels that a document has to carry, all of them.
+/// An equality-based label selector: a document matches if it has all of these labels.
 pub type LabelSelector = Labels;
 
-/// Documents by kind, and by kind and label. Deleted documents are in neither.
+/// An index of the live documents by kind, and by kind and label.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct LabelIndex {
     documents: BTreeMap<Kind, BTreeSet<Document>>,
     labelled: BTreeMap<(Kind, String, String), BTreeSet<Document>>,
-    /// What documents carry, deleted ones included. Many carry the same, which is kept once.
+    /// The distinct label sets of all documents, including deleted ones, interned because many documents share one.
     carried: BTreeSet<Arc<Labels>>,
 }
 
 impl LabelIndex {
-    /// Puts in the place of `labels` the same that other documents have, if any has.
+    /// Interns a label set: replaces `labels` with the shared copy of an equal set, if there is one.
     pub(in crate::replica) fn share(&mut self, labels: &mut Arc<Labels>) {
         match self.carried.get(labels) {
             Some(carried) => *labels = Arc::clone(carried),
@@ -29,7 +29,7 @@ impl LabelIndex {
         }
     }
 
-    /// Takes back what was shared with a document, and forgets it with the last.
+    /// Releases a document's reference to an interned label set, and drops the set if that was the last one.
     pub(super) fn unshare(&mut self, labels: Arc<Labels>) {
         const OURS_AND_THIS: usize = 2;
         if Arc::strong_count(&labels) == OURS_AND_THIS {
@@ -45,7 +45,7 @@ impl LabelIndex {
         }
     }
 
-    /// A document had these labels and has those; `None` if it is not there.
+    /// Reindexes a document whose labels changed from `before` to `now`. `None` means that it is absent or deleted.
     pub(in crate::replica) fn change(
         &mut self,
         document: &Document,
@@ -78,7 +78,8 @@ impl LabelIndex {
         }
     }
 
-    /// The documents of a kind and namespace whose names begin with `prefix`, by name. Costs what it returns.
+    /// Returns the documents of a kind and namespace whose names start with `prefix`, sorted by name, using a range
+    /// scan.
     pub(in crate::replica) fn with_prefix(&self, kind: Kind, namespace: &str, prefix: &str) -> Vec<Document> {
         let Some(documents) = self.documents.get(&kind) else { return vec![] };
         let is_wanted =
@@ -86,12 +87,12 @@ impl LabelIndex {
         documents.range(Document::least(kind, namespace, prefix)..).take_while(is_wanted).cloned().collect()
     }
 
-    /// The number of documents of a kind, in all namespaces.
+    /// Returns the number of live documents of a kind, in all namespaces.
     pub(in crate::replica) fn count(&self, kind: Kind) -> usize {
         self.documents.get(&kind).map_or(0, BTreeSet::len)
     }
 
-    /// The documents of a kind that follow a namespace and a name, by namespace and name.
+    /// Iterates over the documents of a kind that sort after a namespace and name, for pagination.
     pub(in crate::replica) fn after(
         &self,
         kind: Kind,
@@ -106,8 +107,9 @@ impl LabelIndex {
             .flatten()
     }
 
-    /// The documents of a kind, in a namespace or in all, that carry every label; by name. Costs the
-    /// size of the rarest label's set, or of the kind without labels.
+    /// Returns the documents of a kind that have all `labels`, in one namespace or all, sorted by name.
+    ///
+    /// Scans the documents with the rarest label, or all of the kind if the selector is empty.
     pub(in crate::replica) fn select(
         &self,
         kind: Kind,
@@ -133,7 +135,7 @@ impl LabelIndex {
     }
 }
 
-/// The labels of a document, for the index.
+/// Extracts the `metadata.labels` of a document from its state.
 pub(in crate::replica) fn labels(state: &DocumentState) -> Labels {
     const PREFIX: &str = "/metadata/labels/";
     let labels = state.registers_from(PREFIX).filter_map(|(path, values)| {

@@ -1,4 +1,4 @@
-//! The replica keeps the resources of its last writes. The answer to a write, and lists, read them right after it.
+//! Caches the JSON resources of recently written documents, which write responses and lists read right afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use serde_json::Value;
 
 use crate::name::Document;
 
-/// Most bytes of registers whose resources the replica keeps. A resource takes some five times as much memory.
+/// Maximum register size in bytes of the cached resources. A resource takes about five times as much memory.
 const BYTES_MAX: u64 = 256 << 10;
-/// Fewest bytes that a resource counts for.
+/// Minimum size in bytes that each cached resource is charged.
 const BYTES_MIN: u64 = 1 << 10;
 
-/// Resources by document. When they are too many, the older half goes.
+/// A two-generation cache of JSON resources by document. When it is full, the older generation is evicted.
 #[derive(Debug, Default)]
 pub(super) struct RecentViews {
     young: BTreeMap<Document, Arc<Value>>,

@@ -1,4 +1,4 @@
-//! The replica knows this of one scope: its vector, its documents, what checkpoints cover in it.
+//! Per-scope metadata and its stored form: the version vector, the documents, and what checkpoints have compacted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::replica::held::catalog::label_index::{Labels, labels};
 use crate::replica::held::catalog::unproven_gaps::ToldGaps;
 use crate::store::{StoreError, VALUE_BYTES_MAX, keys};
 
-/// Version of the encoding of the records of scopes and documents.
+/// Version of the stored encoding of scope and document records.
 ///
-/// Both are projections. An engineer who changes what is in either raises this. A replica that opens over records of an
-/// older version makes them again from its log.
+/// Both are derived from the log. Raise this whenever their content changes: a replica that opens records of an older
+/// version rebuilds them from its log.
 pub(crate) const RECORD_VERSION: u8 = 5;
-/// The same for scopes of entries, whose records list no documents.
+/// Version of the stored records of scopes of entries, whose scope record lists no documents.
 pub(crate) const ENTRY_RECORD_VERSION: u8 = 6;
 /// A scope record that is older than any version, so that the next start rebuilds the scope from its log.
 pub(crate) const INVALID_SCOPE_RECORD: [u8; 1] = [0];
@@ -34,10 +34,10 @@ pub(crate) fn record_version(scope: &Scope) -> u8 {
     if scope.is_entries() { ENTRY_RECORD_VERSION } else { RECORD_VERSION }
 }
 
-/// What lists and watches need of a document without reading it.
+/// The summary of a document that lists and watches need without loading its state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct DocumentEntry {
-    /// Position of the last event executed.
+    /// Log position of the last applied event.
     pub(crate) version: u64,
     pub(crate) deleted: bool,
     pub(crate) conflicts: u32,
@@ -45,7 +45,7 @@ pub(crate) struct DocumentEntry {
 }
 
 impl DocumentEntry {
-    /// What is listed of a document in this state.
+    /// Summarises a document's state at `version`.
     pub(in crate::replica) fn of(state: &DocumentState, version: u64) -> Self {
         Self {
             version,
@@ -56,68 +56,68 @@ impl DocumentEntry {
     }
 }
 
-/// What the checkpoints of each document of a scope cover.
+/// For each document of a scope, how far its checkpoints have compacted each chain.
 pub(in crate::replica) type Covered = BTreeMap<(Kind, String), Chains>;
 
-/// What was durable of a scope at some time.
+/// The durable version vector of a scope at some commit, with its digest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Durable {
-    /// What was held.
+    /// The events that were durable.
     pub vector: Vector,
-    /// The digest of that.
+    /// The digest of `vector`.
     pub digest: Digest,
 }
 
-/// What a scrub found out about one scope.
+/// The result of scrubbing one scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// The scope.
+    /// The scope that was scrubbed.
     pub scope: Scope,
-    /// The digest of the vector that the log was compared with.
+    /// Digest of the version vector that the log was checked against.
     pub digest: Digest,
-    /// The held-set hash as of that vector.
+    /// The set hash: a hash of the events of that vector that could actually be read back.
     pub held: Digest,
-    /// Events read back.
+    /// Number of events read back.
     pub events: u64,
-    /// Bytes of log read.
+    /// Number of log bytes read.
     pub bytes: u64,
-    /// Runs that could not be read and were dropped.
+    /// Number of unreadable segments that were deleted.
     pub runs_dropped: u64,
-    /// Documents that the replica executed again, because their record was lost or stale, or lacked an event.
+    /// Number of documents that were rebuilt because their record was lost, stale, or lacked an event.
     pub documents_mended: u64,
-    /// Places of chains that are not there.
+    /// Number of events that the version vector includes but the log lacks.
     pub missing: u64,
-    /// Chains of which the log holds more than the vector said. The replica has learnt that.
+    /// Number of chains for which the log had more events than the version vector. The vector has been corrected.
     pub unlisted: u64,
 }
 
-/// One scope. `vector` is what was staged, `durable` what was committed.
+/// The in-memory metadata of one scope. `vector` includes staged events, and `durable` only committed ones.
 #[derive(Debug, Default)]
 pub(crate) struct ScopeState {
     pub(crate) vector: Vector,
     pub(crate) durable: Vector,
     pub(crate) digest: Digest,
-    /// Position up to which the tail was settled.
+    /// Position up to which the scope's entries are flushed from the shared log to segments.
     pub(crate) settled: u64,
     /// Empty in a scope of entries.
     pub(crate) documents: BTreeMap<(Kind, String), DocumentEntry>,
-    /// What its events say of keys.
+    /// The enrolments and revocations that the scope's events make.
     pub(crate) statements: Vec<Statement>,
-    /// What the checkpoints of each document cover.
+    /// For each document, the events that its checkpoints have compacted.
     pub(crate) covered: Covered,
-    /// The record by which each author closed boots.
+    /// The encoded latest epoch fence of each author.
     pub(crate) closings: BTreeMap<Author, Arc<[u8]>>,
-    /// What the log holds, and what of that may be dropped.
+    /// The size of the scope's log, and how much of it can be pruned.
     pub(crate) weight: Weight,
-    /// Peers told of these gaps, and no record has proven them yet.
+    /// Gaps received from peers that no record has proven yet.
     pub(crate) told_gaps: ToldGaps,
-    /// The replica wrote the log again so often since it was opened.
+    /// Number of times that the scope's log was rewritten since the replica was opened.
     pub(crate) rewrites: u64,
-    /// What the last scrub found.
+    /// The result of the last scrub.
     pub(crate) scrubbed: Option<Scrubbed>,
 }
 
-/// The stored form of a scope.
+/// The stored form of a scope's metadata.
 #[derive(Serialize, Deserialize)]
 struct ScopeRecord {
     settled: u64,
@@ -129,27 +129,27 @@ struct ScopeRecord {
     weight: Weight,
 }
 
-/// What a scope's log weighs.
+/// The size of a scope's log, and how much of it is compacted and can be pruned.
 ///
-/// Neither figure is exact: a crash repeats or loses what was counted since the scope was last settled. The replica
-/// puts both right whenever it writes the log again.
+/// Both are estimates: a crash repeats or loses what was counted since the scope's last flush. Rewriting the log
+/// corrects them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Weight {
-    /// Bytes of records in the runs.
+    /// Size in bytes of the records in the scope's segments.
     pub(crate) log_bytes: u64,
-    /// Bytes of covered events since covered events were last dropped.
+    /// Size in bytes of the events that were compacted since the last pruning.
     pub(crate) covered_bytes: u64,
 }
 
 impl ScopeState {
-    /// A commit made durable what was staged. Returns what was durable before.
+    /// Promotes the staged version vector to durable after a commit. Returns the previous durable state.
     pub(crate) fn commit(&mut self) -> Durable {
         let vector = std::mem::replace(&mut self.durable, self.vector.clone());
         let digest = std::mem::replace(&mut self.digest, self.durable.digest());
         Durable { vector, digest }
     }
 
-    /// Its documents, deleted ones included, and what the replica lists of each. `scope` is its own name.
+    /// Iterates over the scope's documents, including deleted ones, with their summaries. `scope` is this scope's name.
     pub(in crate::replica) fn listed<'a>(
         &'a self,
         scope: &'a Scope,
@@ -159,20 +159,20 @@ impl ScopeState {
             .filter_map(move |((kind, name), entry)| Some((document_in(scope, *kind, name).ok()?, entry)))
     }
 
-    /// Its documents of a kind by name, deleted ones included.
+    /// Iterates by name over the scope's documents of one kind, including deleted ones.
     pub(in crate::replica) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&str, &DocumentEntry)> {
         let from = self.documents.range((kind, String::new())..);
         let of_kind = from.take_while(move |((found, _), _)| *found == kind);
         of_kind.map(|((_, name), entry)| (name.as_str(), entry))
     }
 
-    /// The encoding for the store, as of `settled`.
+    /// Encodes the scope's stored record, as of the position `flushed`.
     ///
-    /// A document in `dirty` is listed as its record has it, or not at all. The replica replays later events
-    /// over that.
+    /// A document in `dirty` is listed with the version of its stored record, or omitted if it has none. Recovery
+    /// replays later events on top of that.
     ///
-    /// A site may write so much that no store takes the record. The record then counts as one of an older
-    /// version. A replica that opens over such a record reads the scope from its log.
+    /// If a site writes so much that the record exceeds the store's value limit, an invalid marker is stored instead,
+    /// and the next start rebuilds the scope from its log.
     pub(in crate::replica) fn encode(
         &self,
         version: u8,
@@ -203,7 +203,7 @@ impl ScopeState {
         Ok(if bytes.len() > VALUE_BYTES_MAX { INVALID_SCOPE_RECORD.to_vec() } else { bytes })
     }
 
-    /// Reads a stored scope.
+    /// Decodes a scope's stored record.
     pub(crate) fn decode(version: u8, bytes: &[u8]) -> Result<Self, StoreError> {
         let record: ScopeRecord = decode_record(version, bytes)?;
         let vector: Vector = record.vector.into_iter().collect();
@@ -232,7 +232,7 @@ fn nested<T>(rows: Vec<(Kind, String, T)>) -> BTreeMap<(Kind, String), T> {
     rows.into_iter().map(|(kind, name, value)| ((kind, name), value)).collect()
 }
 
-/// A version byte and bincode.
+/// Encodes a record as a version byte followed by bincode.
 pub(crate) fn encode_record<T: Serialize>(version: u8, record: &T) -> Result<Vec<u8>, StoreError> {
     let mut bytes = vec![version];
     bincode::serialize_into(&mut bytes, record).map_err(|error| StoreError::Damaged {
@@ -242,7 +242,7 @@ pub(crate) fn encode_record<T: Serialize>(version: u8, record: &T) -> Result<Vec
     Ok(bytes)
 }
 
-/// Reads what [`encode_record`] wrote, with no more memory than a few times its length.
+/// Decodes the output of [`encode_record`], using at most a few times its length in memory.
 pub(crate) fn decode_record<T: for<'a> Deserialize<'a>>(version: u8, bytes: &[u8]) -> Result<T, StoreError> {
     use bincode::Options as _;
     let body = body(version, bytes)?;
@@ -253,7 +253,7 @@ pub(crate) fn decode_record<T: for<'a> Deserialize<'a>>(version: u8, bytes: &[u8
         .map_err(|error| damaged(format!("a record cannot be read: {error}")))
 }
 
-/// What follows the version of a record.
+/// Checks a record's version byte and returns the bytes after it.
 pub(in crate::replica) fn body(version: u8, bytes: &[u8]) -> Result<&[u8], StoreError> {
     match bytes.split_first() {
         Some((found, body)) if *found == version => Ok(body),
@@ -266,7 +266,7 @@ fn damaged(reason: String) -> StoreError {
     StoreError::Damaged { key: None, reason }
 }
 
-/// The record of a document: the position that it has executed, and its state.
+/// Encodes a document's stored record: the position of the last applied event, and the state.
 pub(crate) fn encode_document(position: u64, state: &DocumentState) -> Vec<u8> {
     let mut writer = Writer { bytes: vec![RECORD_VERSION] };
     writer.varint(position);
@@ -274,7 +274,7 @@ pub(crate) fn encode_document(position: u64, state: &DocumentState) -> Vec<u8> {
     writer.bytes
 }
 
-/// Reads what [`encode_document`] wrote.
+/// Decodes the output of [`encode_document`].
 pub(crate) fn decode_document(bytes: &[u8]) -> Result<(u64, DocumentState), StoreError> {
     let mut reader = Reader::new(body(RECORD_VERSION, bytes)?);
     let decoded =
@@ -282,7 +282,7 @@ pub(crate) fn decode_document(bytes: &[u8]) -> Result<(u64, DocumentState), Stor
     decoded.map_err(|error| damaged(format!("the record of a document cannot be read: {error}")))
 }
 
-/// A new tag, and the store's own record with it.
+/// Derives a new log tag, and encodes the store's identity record with the fleet and that tag.
 pub(in crate::replica) fn fleet_record(config: &Config) -> Result<(u64, Vec<u8>), StoreError> {
     let random = blake3::hash(&config.boot.0);
     let [first, second, third, ..] = *random.as_bytes();

@@ -1,4 +1,4 @@
-//! Peers tell of closings, and the replica keeps them here until it can take them.
+//! Buffers the epoch fences received from peers until they can be applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,39 +8,39 @@ use crate::event::record::boot_retirement::Closing;
 use crate::ids::Author;
 use crate::name::Scope;
 
-/// The replica keeps at most this many closings. Peers tell of further ones again in a later session.
+/// Maximum number of pending epoch fences. Peers resend further ones in a later session.
 const TOLD_MAX: usize = 1_024;
 
-/// The replica keeps the latest closing of each author in each scope.
+/// Received epoch fences that cannot be applied yet: the latest of each author in each scope.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct ToldClosings(BTreeMap<(Scope, Author), ToldClosing>);
 
-/// A peer told of this closing.
+/// A received epoch fence that cannot be applied yet.
 #[derive(Debug)]
 pub(in crate::replica) struct ToldClosing {
     closing: Closing,
     bytes: Arc<[u8]>,
-    /// A peer sent it in the call under way.
+    /// Whether a peer sent it in the current merge call.
     is_new: bool,
-    /// Peers sent it in so many calls.
+    /// Number of merge calls in which peers sent it.
     offers: u32,
 }
 
 impl ToldClosings {
-    /// A peer told of a closing in a scope.
+    /// Returns whether a scope has any pending fence.
     pub(super) fn has_any_of(&self, scope: &Scope) -> bool {
         let mut told = self.0.range((scope.clone(), Author::default())..);
         told.next().is_some_and(|((told, _), _)| told == scope)
     }
 
-    /// A peer told that a chain is closed, or boots up to a place of [`ChainId::closing`].
+    /// Returns whether a pending fence covers a chain or, for the pseudo-chain [`ChainId::closing`], the time `seq`.
     pub(in crate::replica) fn tell_closed(&self, scope: &Scope, chain: &ChainId, seq: u64) -> bool {
         let Some(told) = self.0.get(&(scope.clone(), chain.author)) else { return false };
         let before_ms = told.closing.before_ms();
         chain.started_before(before_ms) || (chain.is_closing() && seq <= before_ms)
     }
 
-    /// The replica keeps a closing that a peer sent, unless it knows a later one.
+    /// Buffers a received fence, unless a later one of its author is pending or the buffer is full.
     pub(in crate::replica) fn hold(&mut self, closing: Closing, bytes: &Arc<[u8]>) {
         let key = key(&closing);
         let known = self.0.get(&key);
@@ -53,39 +53,39 @@ impl ToldClosings {
         }
     }
 
-    /// The replica takes out all closings. It [puts back](Self::put_back) those that have to wait.
+    /// Removes and returns all pending fences. The caller [puts back](Self::put_back) those that must keep waiting.
     pub(in crate::replica) fn take(&mut self) -> impl Iterator<Item = ToldClosing> + use<> {
         std::mem::take(&mut self.0).into_values()
     }
 
-    /// The replica keeps a closing that has to wait.
+    /// Returns a fence that must keep waiting to the buffer.
     pub(in crate::replica) fn put_back(&mut self, told: ToldClosing) {
         self.0.insert(key(&told.closing), told);
     }
 
-    /// The replica forgets the closings in a scope.
+    /// Discards the pending fences of a scope.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) {
         self.0.retain(|(of, _), _| of != scope);
     }
 }
 
 impl ToldClosing {
-    /// What the author closed.
+    /// Returns the decoded fence.
     pub(in crate::replica) fn closing(&self) -> &Closing {
         &self.closing
     }
 
-    /// The encoded record.
+    /// Returns the fence's encoded record.
     pub(in crate::replica) fn bytes(&self) -> &Arc<[u8]> {
         &self.bytes
     }
 
-    /// Peers sent the closing in so many calls.
+    /// Returns the number of merge calls in which peers sent the fence.
     pub(in crate::replica) fn offers(&self) -> u32 {
         self.offers
     }
 
-    /// A peer sent the closing since this was last asked.
+    /// Returns whether a peer has sent the fence since the last call, and clears that flag.
     pub(in crate::replica) fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.is_new)
     }

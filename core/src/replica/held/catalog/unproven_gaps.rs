@@ -1,7 +1,8 @@
-//! Peers told of these gaps, and no record has proven them yet.
+//! Buffers the gaps received from peers until a record proves them.
 //!
-//! A gap is a claim of the peer that sends it. So several can stand for the same places, and a false one must not hide
-//! a true one. A record proves a gap by its end: the event that goes on from there, or a checkpoint that covers it.
+//! A gap is an unsigned claim of the peer that sends it, so several can span the same events, and a false one must not
+//! hide a true one. A gap is proven by its end: by an event that continues from it, or by a checkpoint that compacts
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +10,23 @@ use crate::event::record::gap::Gap;
 use crate::event::version_vector::Head;
 use crate::event::{ChainId, EXTENSION_BYTES_MAX};
 
-/// Most gaps of one scope that wait for the record that proves them.
+/// Maximum number of unproven gaps per scope.
 ///
-/// A replica has to be told of every chain that a checkpoint covers. A checkpoint can name no more than these.
+/// A replica needs a gap for every chain that a checkpoint compacts, and a checkpoint cannot list more chains than
+/// this.
 const TOLD_GAPS_MAX: usize = EXTENSION_BYTES_MAX / CHAIN_BYTES_MIN + 1;
-/// The least that a covered chain takes in a checkpoint: author, boot and place.
+/// Minimum encoded size in bytes of a chain in a checkpoint: author, writer epoch and sequence number.
 const CHAIN_BYTES_MIN: usize = 49;
 
-/// Gaps by chain and last place.
+/// Received gaps that no record has proven yet, by chain and last sequence number.
 #[derive(Debug, Default)]
 pub(crate) struct ToldGaps(BTreeMap<(ChainId, u64), Gap>);
 
 impl ToldGaps {
-    /// A peer told of a gap. The replica joins it with a gap that it continues.
+    /// Buffers a received gap, merging it with one that it continues.
     ///
-    /// At the limit it takes the place of other gaps of its chain. If there are none, a peer tells of it again in a
-    /// later session.
+    /// When the buffer is full, it replaces the other gaps of its chain. If there are none, it is dropped, and a peer
+    /// resends it in a later session.
     pub(crate) fn hold(&mut self, gap: Gap) {
         let joined = self.of(&gap.chain).filter_map(|known| known.join(&gap)).min_by_key(|gap| gap.first_seq);
         let gap = joined.unwrap_or(gap);
@@ -40,7 +42,8 @@ impl ToldGaps {
         }
     }
 
-    /// Takes out the longest gap that goes on from a chain's head and is proven, with all that end before it does.
+    /// Removes and returns the longest proven gap that continues from `head`, discarding the chain's gaps that end no
+    /// later.
     pub(crate) fn take(
         &mut self,
         chain: &ChainId,
@@ -52,14 +55,14 @@ impl ToldGaps {
         Some(gap)
     }
 
-    /// Peers told of a chain up to this place behind its head. It is 0 if they told of nothing.
+    /// Returns the last sequence number of the longest gap that continues a chain from `head`, or 0 if there is none.
     ///
-    /// A gap that does not link to what the replica holds tells nothing yet. What is before it may never come.
+    /// A gap that does not link to the stored head is ignored, because the events before it may never arrive.
     pub(crate) fn last_place(&self, chain: &ChainId, head: Option<Head>) -> u64 {
         self.of(chain).rfind(|gap| follows(gap, head)).map_or(0, |gap| gap.last.seq)
     }
 
-    /// Forgets what was told of some chains.
+    /// Discards the gaps of the chains that satisfy `is_forgotten`.
     pub(crate) fn forget(&mut self, is_forgotten: impl Fn(&ChainId) -> bool) {
         self.0.retain(|(chain, _), _| !is_forgotten(chain));
     }

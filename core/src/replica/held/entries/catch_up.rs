@@ -1,7 +1,7 @@
-//! What memory keeps of an entry's recent history while concurrent events arrive.
+//! Caches of an entry's recent history, used while many concurrent events arrive.
 //!
-//! Without it, each batch of a long catch-up would read all events that are concurrent with it. It takes some 200 bytes
-//! for each of these, and is evicted only once the catch-up has stopped using it.
+//! Without them, each batch of a long catch-up would reread all events that are concurrent with it. They take about 200
+//! bytes per such event, and are evicted only once the catch-up stops using them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,25 +15,25 @@ use crate::name::Document;
 use crate::replica::held::Held;
 use crate::store::StoreError;
 
-/// Fewest events of a value that is worth keeping. A smaller one is read again at little cost.
+/// Minimum number of events for a cached value to be worth keeping. A smaller one is cheap to reread.
 const EVENTS_MIN: usize = 8;
-/// Number of entries from which on only values of [`GROWTH_EVENTS`] and more stay. It bounds the memory for small ones.
+/// Number of cached entries above which values with fewer than [`GROWTH_EVENTS`] events are evicted, to bound memory.
 const CROWDED_ENTRIES: usize = 1_024;
-/// Events that a value may gain beyond twice the size with which it was read. Reading it again then costs no more.
+/// Number of events by which a cached value may exceed twice its initial size. This amortises the cost of rereading it.
 const GROWTH_EVENTS: usize = 256;
-/// Fewest events between two evictions.
+/// Minimum number of events between two evictions.
 const PERIOD_MIN: usize = 1 << 14;
 
-/// Windows, replays and Lamport times by entry.
+/// Per-entry caches for applying concurrent events: causal windows, replays and Lamport times.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct CatchUps {
     windows: Generations<Window>,
-    /// The replays of trimmed entries, which no window serves, each with the length at which it ends.
+    /// Replays of trimmed entries, which cannot use a window, each with the length at which it is discarded.
     replays: Generations<(Replay, usize)>,
     lamports: RefCell<Generations<Lamports>>,
-    /// Events until the next eviction.
+    /// Number of events until the next eviction.
     events_left: usize,
-    /// The version of the authority that decided which events of windows and replays have effect.
+    /// The authority version under which the effects of events in windows and replays were computed.
     authority_version: u64,
 }
 
@@ -63,7 +63,8 @@ impl<T> Generations<T> {
         self.used.remove(document).or_else(|| self.unused.remove(document))
     }
 
-    /// Evicts small values if there are many. If `is_due`, evicts the unused ones and returns the length of the rest.
+    /// Evicts small values if there are many. If `is_due`, also evicts the unused ones and returns the total length of
+    /// the rest.
     fn evict(&mut self, is_due: bool, len: impl Fn(&T) -> usize) -> usize {
         if self.used.len() > CROWDED_ENTRIES {
             self.used.retain(|_, value| len(value) >= GROWTH_EVENTS);
@@ -77,7 +78,7 @@ impl<T> Generations<T> {
 }
 
 impl CatchUps {
-    /// Forgets what depends on the effect of events, if that may have changed.
+    /// Discards all windows and replays if the authority version has changed, since event effects may then differ.
     pub(in crate::replica) fn follow_authority(&mut self, version: u64) {
         if std::mem::replace(&mut self.authority_version, version) != version {
             (self.windows, self.replays) = Default::default();
@@ -106,12 +107,12 @@ impl CatchUps {
         self.replays.used.get(document).or(self.replays.unused.get(document)).map(|(replay, _)| replay)
     }
 
-    /// Takes an entry's window out for its next event.
+    /// Removes and returns an entry's cached window, for applying its next event.
     pub(in crate::replica) fn take_window(&mut self, document: &Document) -> Option<Window> {
         self.windows.remove(document)
     }
 
-    /// Keeps the window of an entry that has none here.
+    /// Caches an entry's window, if it is large enough to be worth keeping.
     pub(in crate::replica) fn keep_window(&mut self, document: &Document, window: Window) {
         if window.len() >= EVENTS_MIN {
             self.windows.used.insert(document.clone(), window);
@@ -138,7 +139,7 @@ impl CatchUps {
         self.events_left -= 1;
     }
 
-    /// Forgets an entry, whose history may have changed in another way than by a new event.
+    /// Discards an entry's caches, because its history may have changed other than by a new event.
     pub(in crate::replica) fn remove(&mut self, document: &Document) {
         self.windows.remove(document);
         self.replays.remove(document);
@@ -147,7 +148,8 @@ impl CatchUps {
 }
 
 impl Held {
-    /// Looks up the Lamport times of an entry's events, newest first. Also returns false if the index is wrong.
+    /// Looks up the Lamport times of an entry's events by id, scanning newest first. The flag is false if the index is
+    /// wrong.
     pub(in crate::replica) fn entry_lamports(
         &self,
         document: &Document,

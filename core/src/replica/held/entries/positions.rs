@@ -21,11 +21,11 @@ use crate::replica::held::history::HistoryEntry;
 use crate::store::keys::{EntryIndex, KeyRange};
 use crate::store::{Order, StoreError, scan_around};
 
-/// Most positions in the record of an entry, and the number in each overflow record.
+/// Maximum number of positions in an entry's record, and the exact number in each overflow record.
 const POSITIONS_PER_RECORD: usize = 128;
-/// Most decoded events in memory, each of some 700 bytes. The cache is emptied at this limit and at the next.
+/// Maximum number of cached decoded events, about 700 bytes each. The cache is emptied here or at `CACHED_BYTES_MAX`.
 const CACHED_EVENTS_MAX: usize = 12 << 10;
-/// Most bytes of these events in their stored form.
+/// Maximum stored size in bytes of the cached events.
 const CACHED_BYTES_MAX: usize = 3 << 20;
 
 /// Receives an event of an entry with its position.
@@ -38,7 +38,7 @@ pub(in crate::replica) struct Positions {
     recent: Vec<u64>,
     /// The number of older positions, which overflow records hold.
     spilled: u64,
-    /// The least of these.
+    /// The lowest position in the overflow records.
     first_spilled: u64,
 }
 
@@ -209,7 +209,7 @@ impl Held {
         Ok(is_complete.then_some(history))
     }
 
-    /// Returns the entries whose records are unreadable, or lack an event of this record of the log.
+    /// Returns the entries whose stored records are unreadable, or lack an event of this log record.
     pub(in crate::replica) fn stale_entries(
         &self,
         entry: &Entry,

@@ -32,8 +32,8 @@ pub(in crate::replica) struct EntryRecord {
     pub(in crate::replica) positions: Positions,
     /// Whether all events are appends.
     pub(in crate::replica) is_log: bool,
-    /// Whether a trim may have left events that precede their dependencies in the log, or that belong to another
-    /// incarnation than they name. Concurrent events then need a rebuild.
+    /// Whether a trim may have left events that precede their dependencies in the log, or that belong to a different
+    /// incarnation than they declare. Concurrent events then need a rebuild.
     pub(in crate::replica) is_irregular: bool,
 }
 
@@ -89,7 +89,8 @@ impl EntryRecord {
     }
 }
 
-/// A property by which the secondary index finds entries. Readers check each hit against the entry's record.
+/// A secondary index key: the hash of a label, or the conflict marker. Readers check each hit against the entry's
+/// record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Term([u8; 8]);
 
@@ -110,13 +111,13 @@ impl Term {
     }
 }
 
-/// The numbers of a scope's chains, which save 47 bytes for each chain in each record.
+/// A dictionary that numbers a scope's chains, which saves 47 bytes per chain in each entry record.
 #[derive(Debug, Default)]
 pub(super) struct ChainNumbers {
     chains: BTreeMap<u64, ChainId>,
     numbers: BTreeMap<ChainId, u64>,
     next: u64,
-    /// The numbers from this one on are not stored yet.
+    /// The first number that has not been written to the store yet.
     unwritten: u64,
 }
 

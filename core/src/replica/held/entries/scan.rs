@@ -18,7 +18,7 @@ const ABOVE_ALL_NAMES: &str = "\u{7f}";
 /// Receives an entry and its record, or `None` for a damaged record.
 type VisitEntry<'a> = dyn FnMut(Document, Option<Arc<EntryRecord>>) -> ControlFlow<()> + 'a;
 
-/// The entry names from `start` to before `end`.
+/// A half-open range of entry names, from `start` up to but excluding `end`.
 #[derive(Debug, Clone)]
 pub(in crate::replica) struct NameRange {
     start: String,
@@ -161,7 +161,8 @@ impl Held {
         })
     }
 
-    /// Returns the entries with a prefix whose state has a kind of conflict that the index covers, by namespace and name.
+    /// Returns the entries with a prefix that the conflict index lists and `is_conflicted` accepts, by namespace and
+    /// name.
     pub(in crate::replica) fn conflicted_entries(
         &self,
         namespace: Option<&str>,
@@ -213,7 +214,7 @@ fn bounds_in(scope: &Scope, range: &NameRange) -> Option<(Document, Document)> {
     (start < end).then(|| (first.clone(), first.sibling(&end)))
 }
 
-/// Returns what the names of all entries of a scope begin with.
+/// Returns the prefix of all entry names in a scope: the collection and a slash.
 fn name_prefix(scope: &Scope) -> String {
     let ScopeKind::Entries { collection, .. } = scope.kind() else { return String::new() };
     format!("{collection}/")

@@ -1,10 +1,10 @@
-//! Whatever boots are closed by whom and when, nodes that exchanged everything are the same.
+//! Property tests: replicas that have exchanged all events converge, whichever node fences epochs and when.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Two hubs, the site's node, and a copy of it.
+/// Number of simulated nodes: two hubs, the site's node, and a clone of it.
 const NODES: usize = 4;
 
 #[derive(Debug, Clone)]
@@ -28,15 +28,15 @@ enum Step {
     Restart {
         node: usize,
     },
-    /// Keeps the disk as it is.
+    /// Takes a disk image of the node.
     Image {
         node: usize,
     },
-    /// Goes back to that.
+    /// Restores the node from its last disk image.
     RollBack {
         node: usize,
     },
-    /// Whether the node has heard of everything or not.
+    /// Fences old writer epochs, whether or not the node has received all events.
     Close {
         node: usize,
         boots_max: usize,
@@ -136,7 +136,7 @@ proptest! {
     }
 }
 
-/// Who took a closing last has it behind what was built on it, and hands that on first.
+/// A replica that received a fence late logs it after the events that depend on it, and so sends those first.
 #[test]
 fn events_that_need_a_later_boot_retirement_are_taken_with_it() {
     let mut world = World::new();
