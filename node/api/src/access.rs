@@ -1,11 +1,11 @@
-//! Access control: the rules that decide which callers may use a route.
+//! Authorisation: the rules that decide which callers may use a route.
 //!
-//! Each route is added together with its [`Rule`], so none lacks one. [`super::http::gate`] checks the rule
-//! before a handler runs. The handler then asks [`Caller`] about documents and namespaces in the query or the
-//! body, or of a named event. Both checks use the caller's roles.
+//! Every route is registered together with its [`RouteRule`], so none can lack one. [`super::http::gate`] checks the
+//! rule before the handler runs. The handler then uses [`Caller`] to authorise the specific documents and namespaces
+//! that the query, the body or a referenced event concerns. Both checks use the caller's roles.
 //!
-//! `auth can-i` ([`review`]) uses these rules too, so its answer matches the result of the request.
-//! `docs/ACCESS.md` shows the table, and a test checks every row against real nodes.
+//! `auth can-i` ([`review`]) evaluates the same rules, so its result matches that of the real request. `docs/ACCESS.md`
+//! shows the table, and a test checks every row against real nodes.
 
 use axum::Router;
 use axum::handler::Handler;
@@ -17,41 +17,41 @@ use driftless_identity::caller::{Local, Right};
 use super::http::status_error::{Named, StatusError, named};
 use super::{Api, Caller};
 
-/// Requirement of a route.
+/// Permission that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     /// Callers need no credential.
     Nothing,
     /// Callers need any credential of the fleet.
     Credential,
-    /// Callers need a role for the whole fleet, without a namespace.
+    /// Callers need this right fleet-wide; a role limited to a namespace is not enough.
     Everywhere(Right),
-    /// Callers need a role for the request's namespace, or for the fleet if it names none.
+    /// Callers need this right in the request's namespace, or fleet-wide if the request names none.
     There(Right),
-    /// Callers may read in the whole fleet, or belong to one of its sites.
+    /// Callers need fleet-wide read access, or a credential of any site.
     Glance,
 }
 
-/// A route and its requirement.
+/// A route and the permission that it requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// The method; `HEAD` follows `GET`.
+    /// HTTP method. `HEAD` requests use the rule for `GET`.
     pub method: Method,
     /// The path, with parameter names in braces.
     pub path: &'static str,
-    /// Requirement of the route.
+    /// Permission that the route requires.
     pub needs: Needs,
 }
 
 impl Rule {
-    /// Returns the rule of a route, by the path with which it was added. A slash may follow the path.
+    /// Looks up a rule by method and registered route pattern, ignoring a trailing slash.
     pub(crate) fn of_route(method: &Method, route: &str) -> Option<&'static Self> {
         let route = route.strip_suffix('/').unwrap_or(route);
         let method = if method == Method::HEAD { &Method::GET } else { method };
         crate::rules().iter().find(|rule| rule.path == route && rule.method == *method)
     }
 
-    /// Returns the rule of the route that serves a path.
+    /// Looks up the rule of the route that matches a concrete request path.
     pub(crate) fn of_path(method: &Method, path: &str) -> Option<&'static Self> {
         let path = path.strip_suffix('/').unwrap_or(path);
         let leads = |rule: &&Self| {
@@ -67,7 +67,8 @@ impl Rule {
         found.min_by_key(|rule| rule.path.matches('{').count())
     }
 
-    /// Checks that a caller may use the route at all. The error gives the reason.
+    /// Checks that the caller has the route's permission, regardless of the specific documents requested. The error
+    /// gives the reason.
     pub(crate) fn allows(&self, caller: &Caller, local: &Local) -> Result<(), String> {
         match self.needs {
             Needs::Nothing | Needs::Credential => Ok(()),
@@ -80,7 +81,7 @@ impl Rule {
     }
 }
 
-/// Routes, each with its rule.
+/// Router builder that records an access rule for each route.
 #[derive(Default)]
 pub(crate) struct Routes {
     pub(crate) router: Router<Api>,
@@ -106,7 +107,7 @@ impl Routes {
         self.add(Method::POST, path, needs, handler)
     }
 
-    /// Adds a route. Clients of Kubernetes write its path with and without a slash at the end.
+    /// Registers a route both with and without a trailing slash, because Kubernetes clients use either form.
     pub(crate) fn add<T: 'static>(
         mut self,
         method: Method,
@@ -114,7 +115,7 @@ impl Routes {
         needs: Needs,
         handler: impl Handler<T, Api>,
     ) -> Self {
-        let filter = MethodFilter::try_from(method.clone()).expect("routes have methods of HTTP");
+        let filter = MethodFilter::try_from(method.clone()).expect("routes use standard HTTP methods");
         if !has_wildcard(path) {
             self.router = self.router.route(&format!("{path}/"), on(filter, handler.clone()));
         }
@@ -123,7 +124,7 @@ impl Routes {
         self
     }
 
-    /// Adds the answer to methods that a path does not support.
+    /// Registers the fallback handler for methods that `path` does not support.
     pub(crate) fn otherwise<T: 'static>(mut self, path: &str, handler: impl Handler<T, Api>) -> Self {
         self.router = self.router.route(path, MethodRouter::new().fallback(handler));
         self
@@ -135,20 +136,20 @@ fn has_wildcard(path: &str) -> bool {
     path.contains("{*")
 }
 
-/// Refuses a caller who may not read a document.
+/// Fails with 403 unless the caller may read `document`.
 pub(crate) fn check_reading(api: &Api, caller: &Caller, document: &Document) -> Result<(), StatusError> {
     caller
         .may_read_document(api.local(), document)
         .map_err(|why| StatusError::forbidden(named(document), &why))
 }
 
-/// Refuses a caller who may not read a site's desired configuration.
+/// Fails with 403 unless the caller may read the site's desired configuration.
 pub(crate) fn check_reading_site(api: &Api, caller: &Caller, site: &Document) -> Result<(), StatusError> {
     check_reading(api, caller, site)?;
     caller.may_see(api.local(), &site.scope()).map_err(|why| StatusError::forbidden(named(site), &why))
 }
 
-/// Refuses a caller who may not read in a namespace, or in all of them for `None`.
+/// Fails with 403 unless the caller may read in `namespace`, or in all namespaces for `None`.
 pub(crate) fn check_reading_in(caller: &Caller, namespace: Option<&str>) -> Result<(), StatusError> {
     let named = Named { plural: "namespaces", kind: "Namespace", name: namespace.unwrap_or_default() };
     caller.may_list(namespace).map_err(|why| StatusError::forbidden(named, &why))

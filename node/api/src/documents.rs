@@ -1,4 +1,4 @@
-//! Reads documents on the owner's thread, in small groups.
+//! Parses document names from requests, and reads documents in small batches on the writer thread.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
@@ -8,10 +8,10 @@ use crate::http::status_error::StatusError;
 use crate::kubernetes::kinds::Served;
 use crate::{Api, Caller};
 
-/// Number of documents that one turn of the replica's owner reads.
+/// Maximum number of documents per read request to the writer thread.
 pub(crate) const DOCUMENTS_PER_READ: usize = 256;
 
-/// Reads the documents that exist, in groups of [`DOCUMENTS_PER_READ`].
+/// Reads documents in batches of [`DOCUMENTS_PER_READ`], omitting those that do not exist.
 pub(crate) async fn views(api: &Api, documents: Vec<Document>) -> Result<Vec<View>, StatusError> {
     let mut views = Vec::with_capacity(documents.len());
     for documents in documents.chunks(DOCUMENTS_PER_READ) {
@@ -33,7 +33,7 @@ pub(crate) fn kind_of(text: &str) -> Result<Kind, StatusError> {
     }
 }
 
-/// Parses the name of a document. The node's own namespace is the default for kinds with namespaces.
+/// Builds a document name from request parameters. Namespaced kinds default to the node's own namespace.
 pub(crate) fn document(
     api: &Api,
     kind: &str,

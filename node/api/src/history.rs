@@ -1,8 +1,8 @@
-//! `GET /v1/history/{kind}/{namespace}/{name}` returns every held change of a document, oldest first.
+//! `GET /v1/history/{kind}/{namespace}/{name}` returns every stored change of a document, oldest first.
 //!
-//! Each entry gives the author, the node, the time, the reason, the changes, and whether the event has an
-//! effect. The kind may be singular or plural. A large write is one entry, although several events carry it.
-//! With `format=automerge`, the response is an Automerge file instead.
+//! Each entry gives the author, node, time, reason and operations, and whether the event takes effect. The kind may be
+//! singular or plural. A large write is one entry, even though it spans several events. With `format=automerge`, the
+//! response is an Automerge file instead.
 
 pub(crate) mod audit;
 pub(crate) mod automerge;
@@ -36,12 +36,13 @@ use super::{Api, Caller};
 use crate::documents::readable;
 use crate::threads::blocking;
 
-/// Number of the newest merges whose losers a history names. Each costs a pass over the history.
+/// Maximum number of most recent merge events for which a history reports losing writes. Each costs a pass over the
+/// history.
 const MERGES_MAX: usize = 32;
 
 type Answer = Result<Response, StatusError>;
 
-/// Serves kinds without namespaces.
+/// Serves the history of a fleet-wide (non-namespaced) document.
 pub(crate) async fn fleet_wide(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -51,7 +52,7 @@ pub(crate) async fn fleet_wide(
     history(&api, readable(&api, &caller, &kind, None, &name)?, &uri).await
 }
 
-/// Serves kinds with namespaces.
+/// Serves the history of a namespaced document.
 pub(crate) async fn namespaced(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -95,16 +96,17 @@ async fn history(api: &Api, document: Document, uri: &Uri) -> Answer {
     .into_response())
 }
 
-/// Returns for each write the paths at which it lost, with the winner.
+/// Returns, for each event, the paths at which it lost a conflict and the event that won.
 ///
-/// A conflict shows in the present state, or in the state before the write that first saw both sides.
+/// A conflict is visible either in the current state, or in the state just before the first write that depends on both
+/// sides.
 fn losses(
     history: &[HistoryEntry],
     now: Option<DocumentState>,
 ) -> BTreeMap<EventId, BTreeMap<String, EventId>> {
     let merges =
         history.iter().rev().filter(|entry| entry.event.header().dependencies.len() > 1).take(MERGES_MAX);
-    // A checkpoint may have replaced the events of such a state.
+    // That state may be unavailable because its events were compacted into a checkpoint.
     let earlier = merges.filter_map(|merge| Some(before(history, &merge.event.id()).ok()??.state));
     let mut lost: BTreeMap<EventId, BTreeMap<String, EventId>> = BTreeMap::new();
     for conflict in now.into_iter().chain(earlier).flat_map(|state| state.conflicts()) {
@@ -116,7 +118,7 @@ fn losses(
     lost
 }
 
-/// An event with facts that only the replica knows.
+/// History entry, annotated with information that requires access to the replica.
 pub(crate) struct Row {
     pub(crate) entry: HistoryEntry,
     /// Node that wrote the event.

@@ -1,4 +1,4 @@
-//! HTTP: the server, its routes, their access rules, and the format of answers.
+//! HTTP layer: the server, routing, access rules and response formats.
 
 mod accept;
 pub(crate) mod gate;

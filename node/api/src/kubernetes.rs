@@ -1,4 +1,4 @@
-//! The Kubernetes API: resources in the format of kubectl and other clients.
+//! Kubernetes-compatible API: discovery, OpenAPI, lists, watches and writes for kubectl and other Kubernetes clients.
 
 pub(crate) mod access_review;
 pub(crate) mod batch_get;

@@ -1,11 +1,16 @@
-//! The HTTP API: the Kubernetes API for kubectl, and Driftless's own endpoints under `/v1`.
+//! The HTTP API of a node: a Kubernetes-compatible API for kubectl, and Driftless's own endpoints under `/v1`.
 //!
-//! [`Api`] answers requests from a [`Backend`], which is the node: its replica, its links, its clock. The API
-//! owns no state of the fleet. It checks a request against schema, enforcement and roles. Then it makes one
-//! read or write of the replica, and renders the answer. It never decides which events take effect in the
-//! fleet.
+//! [`Api`] serves requests from a [`Backend`], the trait through which a node provides its replica, peer sessions and
+//! clock. The API authorises a request by the caller's roles, validates it against the schema and the enforced paths,
+//! reads or writes the replica, and renders the response. Lists and watches follow Kubernetes semantics, with resource
+//! versions that are positions in this node's log.
 //!
-//! [`http::server::Server`] adds TLS and connections to the router.
+//! Reads see only durable state, and a write is acknowledged only once it is durable on this node. Replication to other
+//! nodes is asynchronous. The API keeps only caches of fleet state: it does not dial peers, and never decides which
+//! events take effect.
+//!
+//! To embed the API, implement [`Backend`] and serve [`Api::router`]. [`http::server::Server`] adds TLS and connection
+//! handling, and [`rules`] lists every route with the permission that it requires.
 
 mod access;
 mod documents;
@@ -45,7 +50,7 @@ use threads::Slot;
 
 pub use kubernetes::discovery::COMMIT;
 
-// These are paths of the first release, kept so that programs that use them still compile.
+// Deprecated re-exports, kept for source compatibility.
 #[doc(hidden)]
 pub use driftless_format::time;
 #[doc(hidden)]
@@ -78,66 +83,68 @@ pub const GROUP: &str = "driftless.dev";
 pub const GROUP_VERSION: &str = "driftless.dev/v1";
 /// Maximum size of a request body, in bytes.
 pub const BODY_BYTES_MAX: usize = 3 << 20;
-/// Maximum number of running requests, without those that wait for changes.
+/// Maximum number of concurrent requests, excluding watches and long polls.
 pub const REQUESTS_MAX: usize = 256;
-/// Maximum number of running requests of one caller.
+/// Maximum number of concurrent requests per caller.
 pub const REQUESTS_PER_CALLER_MAX: usize = 192;
-/// Maximum number of bundles and snapshots that are written or read at a time.
+/// Maximum number of concurrent exports and imports of bundles and snapshots.
 const BUNDLES_MAX: usize = 4;
-/// Maximum number of watches and long polls at a time.
+/// Maximum number of concurrent watches and long polls.
 pub const WAITERS_MAX: usize = 1_024;
 
-/// A read on the owner's thread.
+/// Closure that reads the replica on the writer thread.
 pub type Query = Box<dyn FnOnce(&Held) + Send>;
-/// A write on the owner's thread.
+/// Closure that modifies the replica on the writer thread.
 pub type Command = Box<dyn FnOnce(&mut Held) + Send>;
-/// A future answer of the node.
+/// Boxed future that [`Backend`] methods return.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The node stops, and did nothing.
+/// Error for a request that was not executed because the node is shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the node is stopping")]
 pub struct Stopping;
 
-/// Functions of the node that the API needs.
+/// Interface through which the API accesses the node that hosts it.
 pub trait Backend: Send + Sync + 'static {
     /// Runs a read on durable state.
     fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>>;
 
-    /// Runs a short read on durable state at once, on this thread, if the node can. By default, it cannot.
+    /// Runs a short read of durable state on the calling thread if that is possible without waiting, and otherwise does
+    /// not call the closure. The default never calls it.
     fn try_read(&self, _query: &mut dyn FnMut(&Held)) {}
 
     /// Runs a write. Returns once the staged events are durable.
     fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>>;
 
-    /// Returns the node that answers. It stays constant until the node stops.
+    /// Returns the identity of this node, which is constant until the node stops.
     fn local(&self) -> &Local;
 
     /// Returns the wall clock, in milliseconds since 1970.
     fn now_ms(&self) -> u64;
 
-    /// Returns the last durable position, with a wake-up whenever it grows.
+    /// Subscribes to the last durable log position. The receiver is notified whenever it advances.
     fn positions(&self) -> signal::Receiver<u64>;
 
-    /// Returns the freshness of the replica.
+    /// Returns how up to date the replica is relative to the hubs.
     fn freshness(&self) -> Freshness;
 
-    /// Makes sure that [`Backend::presence`] includes everything that is durable.
+    /// Refreshes the data behind [`Backend::presence`], so that it reflects all durable events.
     fn look_again(&self) -> Pending<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Returns the known liveness of a site. By default, nothing is known.
+    /// Returns a site's connectivity and sync state. The default reports them as unknown.
     fn presence(&self, _namespace: &str, _site: &str) -> Presence {
         Presence::default()
     }
 
-    /// Returns whether this node has a session with the hub that has this key. By default, it has none.
+    /// Returns whether this node has a session with the hub identified by `key`. The default is `false`.
     fn has_link_to_hub(&self, _key: Author) -> bool {
         false
     }
 
-    /// Returns the rows of [`Operation::Peers`] that concern a site, without bytes and ages. By default, there are none.
+    /// Returns the rows of [`NodeOperation::Peers`] that concern a site, without byte counts and ages. The default is
+    /// empty.
     fn links(&self, _site: Scope) -> Pending<'_, Result<Vec<Value>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
@@ -147,44 +154,44 @@ pub trait Backend: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the holder of this bearer token. By default, no token is known.
+    /// Authenticates a bearer token and returns its holder. The default rejects every token.
     fn bearer(&self, _token: &str) -> Result<server::Holder, AccessError> {
         Err(AccessError::NotAToken)
     }
 
-    /// Returns the party that vouches for this credential. The default is another hub.
+    /// Returns who issued a presented credential. The default reports another hub.
     fn voucher(&self, _shown: Shown<'_>) -> Voucher {
         Voucher::Elsewhere
     }
 
-    /// Runs an operation of the node that does not concern its replica: see [`Operation`].
+    /// Runs an administrative operation on the node: see [`NodeOperation`].
     fn operate(&self, operation: Operation) -> Pending<'_, Result<Value, StatusError>>;
 
-    /// Lists the credentials of people and programs, or revokes those of one holder. By default, there are
-    /// none.
+    /// Lists the credentials of users and service accounts, or revokes those of one holder. The default fails as
+    /// unavailable.
     fn people(&self, _operation: PeopleOperation) -> Pending<'_, Result<Value, StatusError>> {
-        let why = "this node keeps no list of people and programs";
+        let why = "this node keeps no list of users and service accounts";
         Box::pin(std::future::ready(Err(StatusError::unavailable(why))))
     }
 
-    /// Returns an edge's active configuration, with a wake-up whenever it changes; `None` at a hub.
+    /// Subscribes to an edge's active configuration. Returns `None` on a hub.
     fn active(&self) -> Option<signal::Receiver<Option<Arc<Value>>>> {
         None
     }
 
-    /// Returns an edge's line to the process that runs its site's cluster; `None` at a hub.
+    /// Returns an edge's channel to its `driftless cluster` process; `None` on a hub.
     fn cluster(&self) -> Option<&ClusterLine> {
         None
     }
 
-    /// Returns the node's blobs. By default, it has none.
+    /// Returns the node's blob store. The default is `None`.
     fn content(&self) -> Option<&Content> {
         None
     }
 
-    /// Returns the store with a site's entries. By default, there is none.
+    /// Returns the embedded store that contains a site's key-value entries. The default fails as unavailable.
     ///
-    /// An edge refuses until it has caught up with a hub for the first time, unless `allow_incomplete` is set.
+    /// Fails on an edge that has never caught up with a hub, unless `allow_incomplete` is set.
     fn site_store<'a>(
         &'a self,
         _namespace: &'a str,
@@ -194,9 +201,9 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(StatusError::unavailable("this node serves no entries"))))
     }
 
-    /// Returns the deliveries of an event to other hubs, and to the nodes of one site or of all.
+    /// Returns the delivery state of an event at other hubs, and at the nodes of one site (or of all sites for `None`).
     ///
-    /// Every reachable hub contributes. By default, no hub is asked.
+    /// Queries every reachable hub. The default returns an empty result.
     fn deliveries(
         &self,
         _place: EventPlace,
@@ -205,7 +212,7 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(Deliveries::default())))
     }
 
-    /// Returns which sites hold which events, as every reachable hub reports. By default, no hub is asked.
+    /// Queries every reachable hub for which sites have stored the given events. The default returns no responses.
     fn reach(&self, _places: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
@@ -215,18 +222,19 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether the node that made a bundle was revoked. By default, only the importer checks that.
+    /// Returns whether the node that created a bundle has been revoked. The default is `false`, which leaves the check
+    /// to the importer.
     fn refuses_bundle_of(&self, _maker: PeerIdentity) -> Pending<'_, Result<bool, Stopping>> {
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    /// Returns further records for a snapshot of the node. By default, there are none.
+    /// Returns additional records to include in a snapshot of the node. The default is empty.
     fn snapshot_records(&self, _with_keys: bool) -> Pending<'_, Result<Vec<Record>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    /// Returns the events that peers acknowledged: those of a site's nodes, or of hubs for `None`. By
-    /// default, there are no peers.
+    /// Returns the events that each peer has acknowledged, for the nodes of `site`, or for hubs if it is `None`. The
+    /// default is empty.
     fn acknowledged(&self, _site: Option<Scope>) -> Pending<'_, Result<Vec<(Author, Holdings)>, Stopping>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
@@ -237,45 +245,45 @@ pub trait Backend: Send + Sync + 'static {
     }
 }
 
-/// Freshness of a replica, as far as the node can tell.
+/// How up to date a replica is, as far as its node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Freshness {
-    /// The replica holds the state that a hub had at this time, in milliseconds since 1970. For a hub, the
-    /// time is now.
+    /// Time at which a hub had the state that the replica now has, in Unix milliseconds. On a hub, the current time.
     pub as_of_ms: Option<u64>,
-    /// Time at which a hub was last heard, in milliseconds since 1970; `None` if never in this run.
+    /// Time of the last contact with a hub, in Unix milliseconds; `None` if there was none since the node started.
     pub last_contact_ms: Option<u64>,
 }
 
-/// Liveness of a site, as the hubs report it.
+/// Connectivity and sync state of a site, as reported by the hubs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Presence {
-    /// Time at which a node of the site was last heard, in milliseconds since 1970.
+    /// Time at which a node of the site was last seen, in Unix milliseconds.
     pub last_seen_ms: Option<u64>,
     /// Whether a hub has a session with a node of the site, as far as this node knows.
     pub is_connected: bool,
-    /// Age of this knowledge: the time at which the reporting hub was last heard, in milliseconds since 1970.
+    /// Time at which the reporting hub was last seen, in Unix milliseconds. It indicates how stale this information may
+    /// be.
     pub as_of_ms: Option<u64>,
-    /// The other hub that reports this; `None` if the site has or had a session with this node.
+    /// Name of the hub that reported this information; `None` if the site has or had a session with this node.
     pub hub: Option<String>,
-    /// Whether the site holds all events for it that this node holds; `None` if that is not known.
+    /// Whether the site has stored all events that this node has for it; `None` if unknown.
     pub synced: Option<bool>,
-    /// Reason in one sentence why the site is not synced, or not known to be.
+    /// One-sentence reason why the site is not synced, or why that is unknown.
     pub why: Option<String>,
-    /// Whether an operator cut the site's link at this node.
+    /// Whether an operator has blocked this node's sessions with the site.
     pub cut_by_operator: bool,
 }
 
-/// Operations of the node itself. The API passes their JSON answers on unchanged.
+/// Administrative operation that the node executes. The API forwards its JSON result unchanged.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Operation {
     /// Return an overview of the fleet.
     Status,
     /// Return peers and links.
     Peers,
-    /// Return the events of peers that this node refused.
+    /// Return the events from peers that this node rejected.
     Refused,
-    /// Refuse sessions with a peer, or with all peers, for a time.
+    /// Block sessions with one peer or all peers, optionally for a limited time.
     Cut {
         /// Name of the peer; `None` for all.
         peer: Option<String>,
@@ -284,14 +292,14 @@ pub enum Operation {
         /// Name of the caller.
         by: String,
     },
-    /// Allow sessions again.
+    /// Unblock the sessions that `Cut` blocked.
     Heal {
         /// Name of the peer; `None` for all.
         peer: Option<String>,
         /// Name of the caller.
         by: String,
     },
-    /// Drop covered events, and rewrite the store.
+    /// Prune the events that checkpoints have compacted, and rewrite the store.
     Compact {
         /// Name of the caller.
         by: String,
@@ -305,28 +313,28 @@ pub enum Operation {
         /// Name of the caller.
         by: String,
     },
-    /// Revoke keys, in the name of the fleet's authority.
+    /// Revoke keys on behalf of the fleet's authority.
     Revoke {
         /// The client's request.
         request: Value,
         /// Name of the caller.
         by: String,
     },
-    /// Decommission sites, in the name of the fleet's authority.
+    /// Decommission sites on behalf of the fleet's authority.
     Decommission {
         /// The client's request.
         request: Value,
         /// Name of the caller.
         by: String,
     },
-    /// Return the events that wait here for a signature of the fleet's authority.
+    /// Return the events on this node that await a signature by the fleet's authority.
     Unsigned {
         /// Name of the caller.
         by: String,
     },
-    /// Take events that the fleet's authority signed elsewhere.
+    /// Import events that the fleet's authority signed elsewhere.
     Signed {
-        /// The client's answer file.
+        /// Content of the client's file with the signed events.
         answer: Value,
         /// Name of the caller.
         by: String,
@@ -340,7 +348,7 @@ pub enum Operation {
     },
 }
 
-/// Rules of all routes.
+/// Access rules of all routes.
 static RULES: LazyLock<Vec<Rule>> = LazyLock::new(|| http::router::routes().rules);
 
 /// Returns every route with its access rule.
@@ -360,9 +368,9 @@ struct Shared {
     callers: Shares<String>,
     waiters: Arc<Semaphore>,
     examinations: Arc<Semaphore>,
-    /// Permits for bundles and snapshots that are written or read.
+    /// Limits concurrent exports and imports of bundles and snapshots.
     bundles: Arc<Semaphore>,
-    /// Permit for questions that are larger than other requests.
+    /// Single permit for queries whose body may exceed the normal size limit.
     large_questions: Semaphore,
     sites: fleet::site_status::Cache,
     listings: fleet::listing::Listings,
@@ -375,7 +383,7 @@ struct Shared {
 }
 
 impl Api {
-    /// Makes the API of a node.
+    /// Creates the API for a node.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         let versions = Versions::new(backend.local().log_tag);
         Self(Arc::new(Shared {
@@ -399,7 +407,7 @@ impl Api {
         }))
     }
 
-    /// Returns the routes, behind authentication and limits.
+    /// Returns the router with all routes, wrapped in authentication and concurrency limits.
     pub fn router(self) -> Router {
         let routes = http::router::routes().router;
         routes
@@ -422,7 +430,7 @@ impl Api {
         self.0.backend.now_ms()
     }
 
-    /// Returns the versions that name positions in this node's log.
+    /// Returns the converter between resource versions and positions in this node's log.
     fn versions(&self) -> Versions {
         self.0.versions
     }
@@ -431,7 +439,7 @@ impl Api {
         &self.0.feeds
     }
 
-    /// Reads durable state on the owner's thread.
+    /// Runs `query` against durable state on the writer thread.
     pub async fn read<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Held) -> T + Send + 'static,
@@ -440,10 +448,11 @@ impl Api {
         let answer = slot.clone();
         let query = Box::new(move |held: &Held| answer.fill(query(held)));
         self.backend().read(query).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
-        slot.take().ok_or_else(|| StatusError::internal("the replica's owner dropped a read"))
+        slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a read"))
     }
 
-    /// Reads durable state, on this thread if the owner sleeps. The read must take a few milliseconds at most.
+    /// Runs `query` against durable state, on the calling thread if the writer thread is idle. The query must take at
+    /// most a few milliseconds.
     async fn read_briefly<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Held) -> T + Send + 'static,
@@ -457,7 +466,7 @@ impl Api {
         }
     }
 
-    /// Writes on the owner's thread. The staged events are durable when this returns.
+    /// Runs `command` on the writer thread, and returns once the events that it staged are durable.
     async fn write<T: Send + 'static>(
         &self,
         command: impl FnOnce(&mut Held) -> T + Send + 'static,
@@ -466,7 +475,7 @@ impl Api {
         let answer = slot.clone();
         let command = Box::new(move |held: &mut Held| answer.fill(command(held)));
         self.backend().write(command).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
-        slot.take().ok_or_else(|| StatusError::internal("the replica's owner dropped a write"))
+        slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a write"))
     }
 }
 

@@ -1,11 +1,11 @@
-//! Metadata that controllers write, kept in annotations.
+//! Stores Kubernetes controller metadata in reserved annotations.
 //!
-//! Nodes of the first release keep annotations, and drop other metadata that they do not know. So a node
-//! stores finalizers, owner references, the deletion mark and the managers of fields as annotations with a
-//! prefix of their own. Clients see and write the real fields, and never these annotations.
+//! Nodes of the first release preserve annotations but drop metadata fields that they do not know. Finalizers, owner
+//! references, the deletion timestamp and field managers are therefore stored as annotations under a reserved prefix.
+//! Clients see and write only the real fields.
 //!
-//! Each element of a list has its own annotation. So two hubs can add finalizers at the same time, and both
-//! stay. `long_text.rs` splits annotations that are too long for one stored value.
+//! Each list element has its own annotation, so finalizers that two hubs add concurrently both survive. `long_text.rs`
+//! splits annotations that are too long for one stored value.
 
 mod long_text;
 
@@ -18,16 +18,16 @@ use serde_json::{Map, Value, json};
 use crate::ownership::Ownership;
 use long_text::{joined, split};
 
-/// Metadata lists, and the annotations of their elements.
+/// List-valued metadata fields, each with the annotation prefix of its elements.
 const LISTS: [(&str, &str); 2] = [("finalizers", FINALIZER), ("ownerReferences", "owner.")];
-/// Metadata texts, and their annotations.
+/// String-valued metadata fields, each with the annotation that stores it.
 const TEXTS: [(&str, &str); 2] = [("deletionTimestamp", DELETION), ("generateName", "generate-name")];
-/// Annotations of the managers of fields.
+/// Annotation prefix of field managers.
 const MANAGER: &str = "manager.";
-/// Annotations with parts of long texts.
+/// Annotation prefix of the chunks of long annotations.
 const LONG: &str = "long.";
 
-/// Returns whether clients may not use this annotation.
+/// Returns whether an annotation key is reserved, and so forbidden to clients.
 pub(crate) fn is_reserved(annotation: &str) -> bool {
     annotation.starts_with(PREFIX)
 }
@@ -46,7 +46,7 @@ pub(crate) fn show_managers(resource: &mut Value, owners: &Ownership) {
     }
 }
 
-/// Converts a stored resource as [`shown`] does, and returns the managers of its fields beside it.
+/// Like [`to_served`], but returns the field ownership separately instead of as `managedFields`.
 pub(crate) fn shown_apart(stored: &Value) -> (Value, Ownership) {
     let (metadata, owners) = shown_alone(stored);
     let mut resource = stored.clone();
@@ -56,7 +56,7 @@ pub(crate) fn shown_apart(stored: &Value) -> (Value, Ownership) {
     (resource, owners)
 }
 
-/// Returns only the metadata of [`shown_apart`], and the managers.
+/// Like [`to_served_with_ownership`], but returns only the metadata instead of the whole resource.
 pub(crate) fn shown_alone(stored: &Value) -> (Value, Ownership) {
     let mut metadata = stored["metadata"].clone();
     let managers = take_shown(&mut metadata).unwrap_or_default();
@@ -64,7 +64,7 @@ pub(crate) fn shown_alone(stored: &Value) -> (Value, Ownership) {
     (metadata, owners)
 }
 
-/// Turns the annotations that clients do not see into metadata. Returns those of the managers.
+/// Converts reserved annotations to metadata fields in place, and returns the field manager annotations.
 fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
     let metadata = metadata.as_object_mut()?;
     let annotations = metadata.get_mut("annotations")?.as_object_mut()?;
@@ -89,7 +89,7 @@ fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
     }
     if metadata.contains_key("deletionTimestamp") {
         metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(0));
-        // The mark counts as a change of what clients want.
+        // As in Kubernetes, marking a resource for deletion increments its generation.
         if let Some(generation) = metadata.get("generation").and_then(Value::as_u64) {
             metadata.insert("generation".to_owned(), json!(generation + 1));
         }
@@ -106,7 +106,7 @@ fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
     Some(take_named(&mut hidden, MANAGER))
 }
 
-/// Converts a resource that clients see to the form that is stored. `before` is the stored form that it
+/// Converts a resource from the form that clients see to the stored form. `before` is the stored resource that it
 /// replaces.
 pub(crate) fn stored(mut resource: Value, owners: &Ownership, before: Option<&Value>) -> Value {
     let managers = owners.to_texts(&resource);
@@ -142,9 +142,9 @@ pub(crate) fn stored(mut resource: Value, owners: &Ownership, before: Option<&Va
     resource
 }
 
-/// Returns the annotations of a list's elements. Each text holds the element and its place.
+/// Encodes the elements of a list as annotations, each containing the element and its sort index.
 ///
-/// Elements keep the places that they have, so that a removal changes no other annotation.
+/// Existing elements keep their indexes, so that removing one changes no other annotation.
 fn placed(name: &str, elements: Vec<Value>, known: Option<&Map<String, Value>>) -> Vec<(String, String)> {
     let mut next = 0;
     let placed = elements.into_iter().map(|element| {
@@ -158,12 +158,12 @@ fn placed(name: &str, elements: Vec<Value>, known: Option<&Map<String, Value>>) 
     placed.collect()
 }
 
-/// Parses the text of a list's element.
+/// Parses the annotation of a list element into its sort index and value.
 fn element(text: &str) -> Option<(u64, Value)> {
     serde_json::from_str(text).ok()
 }
 
-/// Removes the annotations that clients do not see, and returns them without their prefix.
+/// Removes the reserved annotations, and returns them without their prefix.
 fn take_hidden(annotations: &mut Map<String, Value>) -> BTreeMap<String, String> {
     let all = std::mem::take(annotations);
     let mut hidden = BTreeMap::new();
@@ -177,7 +177,7 @@ fn take_hidden(annotations: &mut Map<String, Value>) -> BTreeMap<String, String>
     hidden
 }
 
-/// Removes the entries whose names begin with a word, and returns them.
+/// Removes and returns the entries whose names start with `word`.
 fn take_named(hidden: &mut BTreeMap<String, String>, word: &str) -> BTreeMap<String, String> {
     if !hidden.keys().any(|name| name.starts_with(word)) {
         return BTreeMap::new();
@@ -187,7 +187,7 @@ fn take_named(hidden: &mut BTreeMap<String, String>, word: &str) -> BTreeMap<Str
     taken
 }
 
-/// Returns a short hash that stands for a text in the key of an annotation.
+/// Returns a short hash of `text`, for use in an annotation key.
 fn digest(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }

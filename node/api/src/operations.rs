@@ -1,4 +1,4 @@
-//! Endpoints for operations of the node itself: status, peers, cut links, revoked keys.
+//! Administrative endpoints of the node: status, peers, cutting links, compaction and revocation.
 
 pub(crate) mod bundle;
 pub(crate) mod content;
@@ -58,7 +58,7 @@ pub(crate) async fn cut(
     let link: Link = link(&headers, body).await?;
     let for_ms = link.duration.as_deref().map(|text| {
         parse_duration(text)
-            .ok_or_else(|| StatusError::bad_request(format!("for: {text:?} is no duration such as 10m")))
+            .ok_or_else(|| StatusError::bad_request(format!("for: {text:?} is not a duration such as 10m")))
     });
     operate(&api, Operation::Cut { peer: link.peer(), for_ms: for_ms.transpose()?, by: caller.name }).await
 }
@@ -74,7 +74,7 @@ pub(crate) async fn heal(
     operate(&api, Operation::Heal { peer: link.peer(), by: caller.name }).await
 }
 
-/// `POST /v1/compact`: answers with the contents and the size of the store before and after.
+/// `POST /v1/compact`: responds with the contents and size of the store before and after compaction.
 pub(crate) async fn compact(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Answer {
     operate(&api, Operation::Compact { by: caller.name }).await
 }
@@ -108,12 +108,12 @@ pub(crate) async fn decommission(
     operate(&api, Operation::Decommission { request, by: caller.name }).await
 }
 
-/// `GET /v1/authority`: returns the events that wait here for a signature of the fleet's authority.
+/// `GET /v1/authority`: returns the events on this node that await a signature by the fleet's authority.
 pub(crate) async fn unsigned(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Answer {
     operate(&api, Operation::Unsigned { by: caller.name }).await
 }
 
-/// `POST /v1/authority`: takes events that the authority signed elsewhere.
+/// `POST /v1/authority`: imports events that the authority signed elsewhere.
 pub(crate) async fn signed(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -124,9 +124,9 @@ pub(crate) async fn signed(
     operate(&api, Operation::Signed { answer, by: caller.name }).await
 }
 
-/// Refuses a caller for whom another hub vouches, if this hub's authority would have to sign.
+/// Rejects a caller whose credential another hub issued, if this hub holds the authority's key and would sign with it.
 ///
-/// Each hub can make credentials with any name and role. If its word were enough, it would equal the
+/// Any hub can issue credentials with any name and role, so accepting them here would give every hub the power of the
 /// authority's key.
 pub(crate) fn check_authority(api: &Api, vouched: &Vouched, caller: &Caller) -> Result<(), StatusError> {
     let signs = api.backend().identity().is_some_and(|identity| identity.authority.is_some());

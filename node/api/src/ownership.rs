@@ -1,11 +1,11 @@
-//! Ownership of fields: which client, as a field manager, last set which field of a resource.
+//! Field ownership for server-side apply: which field manager last set each field of a resource.
 //!
-//! Server-side apply is built on it. A manager that applies a configuration owns its fields, and may not
-//! change those of others unless it forces that. Fields that it no longer applies are removed, unless another
-//! manager owns them too. Any other write takes the fields that it changes.
+//! A manager that applies a configuration owns its fields, and may change those of other managers only with `force`.
+//! Fields that it no longer applies are removed, unless another manager also owns them. Any other write takes ownership
+//! of the fields that it changes.
 //!
-//! The rules are those of Kubernetes (`structured-merge-diff` and `apimachinery/pkg/util/managedfields`).
-//! All functions are pure: the caller tells the time. `structure.rs` knows how resources merge.
+//! The rules are those of Kubernetes (`structured-merge-diff` and `apimachinery/pkg/util/managedfields`). All functions
+//! are pure: the caller supplies the time. `structure.rs` defines how resources merge.
 
 mod field_set;
 mod stored;
@@ -23,18 +23,18 @@ use crate::GROUP_VERSION;
 use field_set::FieldSet;
 use structure::{Comparison, Shape, compare, fields_of, merged, with_named, without};
 
-/// Maximum number of managers that own fields by other writes than apply. The oldest ones are joined.
+/// Maximum number of `Update` managers per resource. Beyond it, the oldest are merged.
 const UPDATERS_MAX: usize = 10;
-/// Manager that stands for the joined oldest ones.
+/// Name of the manager into which the oldest `Update` managers are merged.
 const ANCIENT: &str = "ancient-changes";
 /// Manager of the fields that a resource had before the first write with a manager.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// Manager under which kubectl applies. Its client-side record moves along with it.
+/// kubectl's manager name for server-side apply. Such applies also update its last-applied annotation.
 const KUBECTL: &str = "kubectl";
 /// Annotation in which kubectl keeps the manifest of its last client-side apply.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Metadata that no manager owns: the server sets it.
+/// Metadata fields that the server sets, and that therefore no manager owns.
 const OWNED_BY_NONE: [&str; 10] = [
     "name",
     "namespace",
@@ -48,7 +48,7 @@ const OWNED_BY_NONE: [&str; 10] = [
     "resourceVersion",
 ];
 
-/// A manager and the kind of its writes. One client can be two managers.
+/// Field manager, identified by name and operation. A client that both applies and updates counts as two.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Manager {
     pub(crate) operation: Operation,
@@ -57,7 +57,7 @@ pub(crate) struct Manager {
     pub(crate) subresource: String,
 }
 
-/// How a manager came to own fields.
+/// Kind of write through which a manager owns its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Operation {
     /// Server-side apply.
@@ -85,7 +85,7 @@ impl Manager {
     }
 }
 
-/// The fields of one manager.
+/// Fields that one manager owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Owned {
     fields: FieldSet,
@@ -94,7 +94,7 @@ pub(crate) struct Owned {
 }
 
 impl Owned {
-    /// Makes the present fields of a manager. Their time moves only with the set of fields.
+    /// Returns a manager's new set of fields, updating the timestamp only if the set differs from `last`.
     fn since(last: Option<Self>, fields: FieldSet, now: &str) -> Self {
         match last {
             Some(last) if last.fields == fields => last,
@@ -103,25 +103,25 @@ impl Owned {
     }
 }
 
-/// The owners of a resource's fields.
+/// Field ownership of a resource, equivalent to its `metadata.managedFields`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Ownership(BTreeMap<Manager, Owned>);
 
-/// A field that another manager owns, and that an apply would change.
+/// Server-side apply conflict: a field that the apply would change but another manager owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Conflict {
-    /// The other manager, as errors name it.
+    /// The owning manager, formatted for error messages.
     pub(crate) manager: String,
     /// Path of the field: `.spec.values.port`.
     pub(crate) field: String,
 }
 
-/// A configuration that a manager applies.
+/// Parameters of one server-side apply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Applied<'a> {
     pub(crate) config: &'a Value,
     pub(crate) manager: &'a str,
-    /// Whether the manager takes fields that others own.
+    /// Whether to take over fields that other managers own.
     pub(crate) is_forced: bool,
     /// The present time, as RFC 3339.
     pub(crate) now: &'a str,
@@ -143,7 +143,7 @@ impl Ownership {
             };
             let fields = entry.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::from_json)?;
             let time = entry["time"].as_str().map(str::to_owned);
-            // Fields of other versions name nothing here.
+            // Entries for other API versions do not refer to fields of this one.
             if text("apiVersion") == GROUP_VERSION && !fields.is_empty() {
                 owners.insert(manager, Owned { fields, time });
             }
@@ -161,9 +161,9 @@ impl Ownership {
         self.0.is_empty()
     }
 
-    /// Gives a manager the fields that its write changed. `before` is `None` for a new resource.
+    /// Transfers to `manager` the fields that its non-apply write changed. `before` is `None` for a new resource.
     ///
-    /// A resource without any owner stays so until a manager applies to it.
+    /// An existing resource without any managers stays untracked until the first server-side apply.
     pub(crate) fn update(&mut self, before: Option<&Value>, after: &Value, manager: &str, now: &str) {
         if before.is_some() && self.0.is_empty() {
             return;
@@ -172,7 +172,7 @@ impl Ownership {
         let Comparison { removed, changed } = compare(before, Some(after), Shape::Resource);
         let touched = removed.union(&changed);
         let changed = changed.difference(unowned());
-        // The time moves only with the set of fields.
+        // Update the timestamp only if the set of fields changes.
         let same = self.0.get(&manager).filter(|own| own.fields.intersection(&touched) == changed);
         let time = same.map_or_else(|| Some(now.to_owned()), |own| own.time.clone());
         self.take(&touched);
@@ -184,9 +184,9 @@ impl Ownership {
         }
     }
 
-    /// Applies a configuration to a resource without `managedFields`, and returns the new resource.
+    /// Performs a server-side apply on a resource without `managedFields`, and returns the new resource.
     ///
-    /// `live` is `None` if the resource does not exist. With conflicts, nothing changes.
+    /// `live` is `None` if the resource does not exist. On conflicts, it returns them and applies nothing.
     pub(crate) fn apply(
         &mut self,
         live: Option<&Value>,
@@ -248,7 +248,7 @@ impl Ownership {
         let named = |fields: &FieldSet| with_named(fields, shape);
         let owned = self.0.values().fold(applied.clone(), |all, owned| all.union(&owned.fields));
         let all = named(&fields_of(&merged, shape));
-        // Removing a map removes all that it holds. So the fields of others come back first.
+        // Removing a map removes all of its contents, so first add back the fields that others own.
         let left = without(&merged, &named(last), shape);
         let kept = named(&fields_of(&left, shape)).union(&named(&owned));
         let left = without(&merged, &all.difference(&kept), shape);
@@ -256,7 +256,7 @@ impl Ownership {
         without(&merged, &lost.intersection(&named(last)), shape)
     }
 
-    /// Returns the fields of a change that managers own.
+    /// Returns a conflict for each field in `changed` that a manager owns.
     fn conflicts(&self, changed: &FieldSet) -> Vec<Conflict> {
         let of_manager = |(manager, owned): (&Manager, &Owned)| {
             let name = manager.shown();
@@ -266,7 +266,7 @@ impl Ownership {
         self.0.iter().flat_map(of_manager).collect()
     }
 
-    /// Takes fields away from all managers.
+    /// Removes `fields` from every manager's ownership.
     fn take(&mut self, fields: &FieldSet) {
         for owned in self.0.values_mut() {
             owned.fields.remove(fields);
@@ -274,7 +274,7 @@ impl Ownership {
         self.0.retain(|_, owned| !owned.fields.is_empty());
     }
 
-    /// Joins the oldest managers of ordinary writes to one, if there are too many.
+    /// Merges the oldest `Update` managers into one while there are too many.
     fn join_oldest(&mut self) {
         let is_update = |manager: &&Manager| manager.operation == Operation::Update;
         while self.0.keys().filter(is_update).count() > UPDATERS_MAX {
@@ -328,7 +328,7 @@ struct Entry<'a> {
 }
 
 impl Manager {
-    /// Returns the manager as errors name it.
+    /// Formats the manager as Kubernetes does in conflict errors.
     fn shown(&self) -> String {
         let subresource = match self.subresource.as_str() {
             "" => String::new(),
@@ -352,7 +352,7 @@ fn unowned() -> &'static FieldSet {
     &UNOWNED
 }
 
-/// Returns the fields that kubectl's last client-side apply set, and that are still as it set them.
+/// Returns the fields that kubectl's last client-side apply set and that are unchanged since.
 fn last_applied(live: &Value) -> Option<FieldSet> {
     let text = live["metadata"]["annotations"][LAST_APPLIED].as_str()?;
     let applied: Value = serde_json::from_str(text).ok()?;

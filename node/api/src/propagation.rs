@@ -1,4 +1,4 @@
-//! Propagation of changes through the fleet.
+//! Endpoints that report how far changes have propagated through the fleet.
 
 pub(crate) mod progress;
 mod selection;

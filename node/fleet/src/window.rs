@@ -1,36 +1,37 @@
-//! Maintenance windows: the weekly hours in which a site takes up changes.
+//! Maintenance windows: the weekly time ranges in which a site may activate changes.
 //!
-//! A window is open while the site's wall clock shows a time within it. So it never reaches into other hours when
-//! daylight saving begins or ends. An hour that the clock skips does not happen, and a repeated hour counts twice.
+//! Windows are evaluated against the site's local wall clock, so they do not shift when daylight saving time begins or
+//! ends. An hour that the clock skips does not occur, and a repeated hour counts twice.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
-/// Label or annotation of a site or profile with its windows.
+/// Label or annotation key that sets the maintenance windows of a site or profile.
 pub const WINDOW: &str = "driftless.dev/window";
-/// Label or annotation of a site or profile with the windows in which it fetches content.
+/// Label or annotation key of a site or profile that sets the windows in which sites may download content.
 pub const FETCH_WINDOW: &str = "driftless.dev/fetch-window";
-/// Label or annotation of a site or profile with the time zone.
+/// Label or annotation key of a site or profile that sets the time zone of its windows.
 pub const TIME_ZONE: &str = "driftless.dev/timezone";
 
 const DAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const DAY_MINUTES: u32 = 24 * 60;
 const WEEK_MINUTES: u32 = 7 * DAY_MINUTES;
-/// Longest text of windows, in bytes.
+/// Maximum length of a window specification, in bytes.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// The windows of one site.
+/// Parsed weekly maintenance windows of one site, with their time zone.
 #[derive(Debug, Clone)]
 pub struct Windows {
-    /// Start in minutes since Monday 00:00, and length in minutes.
+    /// Each window as its start in minutes since Monday 00:00 and its length in minutes.
     spans: Vec<(u32, u32)>,
     zone: TimeZone,
     text: String,
 }
 
 impl Windows {
-    /// Reads the windows under a key. The first resource with the key decides. Returns `None` without windows.
+    /// Parses the windows in the annotation or label `key` of the first resource that has it. Returns `None` if no
+    /// resource has it.
     pub fn of(resources: &[&Value], key: &str) -> Option<Result<Self, String>> {
         let first = |key| resources.iter().find_map(|resource| setting(resource, key));
         Some(Self::new(first(key)?, first(TIME_ZONE)))
@@ -64,7 +65,7 @@ impl Windows {
         self.spans.iter().any(|(start, length)| (now + WEEK_MINUTES - start) % WEEK_MINUTES < *length)
     }
 
-    /// Returns the windows and their zone, for people.
+    /// Returns a human-readable description of the windows and their time zone.
     pub fn text(&self) -> &str {
         &self.text
     }

@@ -1,11 +1,10 @@
-//! Keeps the API available when single documents cannot be read from the store.
+//! Keeps the API available when individual documents cannot be read from the store.
 //!
-//! A document is damaged if both its record and its history are unreadable. Reads of many documents skip it and note
-//! it here, and their responses name it in a `Warning` header. A site that may depend on it is not resolved: see
-//! [`Outcome::unless_damaged`](super::resolved_site::Outcome::unless_damaged). Reads and writes that need the
-//! document itself fail.
+//! A document is damaged if both its record and its history are unreadable. Multi-document reads skip it and record it
+//! here, and their responses name it in a `Warning` header. A site that may depend on it is not resolved: see
+//! `ResolutionSummary::unless_damaged`. Reads and writes that need the document itself fail.
 //!
-//! A repair does not always show as a change of the replica. So readers retry the damaged documents periodically, and
+//! A repair is not always visible as a change of the replica, so readers retry the damaged documents periodically and
 //! rebuild their caches when one is readable again.
 
 use std::collections::BTreeSet;
@@ -52,9 +51,9 @@ impl DamagedDocuments {
         }
     }
 
-    /// Returns `None` for a read that failed because its document is damaged, and notes the document.
+    /// Maps a read error caused by a damaged document to `None`, and records the document.
     ///
-    /// Damage to the whole store remains an error, because an empty list would look like the deletion of everything.
+    /// Damage to the whole store remains an error, because an empty list would look as if everything had been deleted.
     pub(crate) fn skip<T>(
         &self,
         document: &Document,
@@ -92,7 +91,7 @@ impl Api {
         &self.0.sites.every.damaged
     }
 
-    /// Fails if a document is damaged, for answers that would otherwise call it absent.
+    /// Fails if any of the documents is damaged, so that a response does not wrongly report it as absent.
     pub(crate) async fn refuse_damaged(&self, documents: Vec<Document>) -> Result<(), StatusError> {
         let read = self.read(move |held| {
             documents.iter().try_for_each(|document| {
@@ -102,7 +101,7 @@ impl Api {
         read.await?.map_err(StatusError::internal)
     }
 
-    /// Reads the documents that exist and are not damaged, in groups of [`DOCUMENTS_PER_READ`].
+    /// Reads documents in batches of [`DOCUMENTS_PER_READ`], omitting missing and damaged ones.
     pub(crate) async fn undamaged_views(&self, documents: Vec<Document>) -> Result<Vec<View>, StatusError> {
         let mut views = Vec::with_capacity(documents.len());
         for documents in documents.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {

@@ -1,4 +1,4 @@
-//! Names damaged documents in `Warning` headers, which kubectl and the command line print.
+//! Reports damaged documents in `Warning` headers, which kubectl and the CLI print.
 
 use axum::response::{IntoResponse, Response};
 use driftless_core::name::Kind;
@@ -11,9 +11,9 @@ use crate::{Api, Caller};
 const NAMED_MAX: usize = 10;
 
 impl Api {
-    /// Adds a warning for each damaged document that the caller may read, and that the response may lack or depend on.
+    /// Adds a warning for each damaged document that the caller may read and that the response may omit or depend on.
     ///
-    /// The response is about a namespace and a kind; `None` stands for all.
+    /// `namespace` and `kind` say what the response covers; `None` means all.
     pub(crate) fn warn_of_damage(
         &self,
         caller: &Caller,

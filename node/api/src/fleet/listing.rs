@@ -1,7 +1,7 @@
-//! `GET /v1/sites`: one page of the sites that match a filter, and counts by problem.
+//! `GET /v1/sites`: one page of the sites that match a filter, with counts per problem.
 //!
-//! All requests of a namespace share one listing. A filter so costs a walk through memory, and no turn of the
-//! replica's owner. Its answer may be two seconds old; `pulse` tells of each newer listing.
+//! All requests for a namespace share one cached listing, so filtering is an in-memory scan that does not involve the
+//! writer thread. A response may be up to two seconds stale; `pulse` notifies clients of each newer listing.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,16 +28,16 @@ use crate::kubernetes::selector::LabelSelector;
 use crate::threads::blocking;
 use crate::{Api, Caller};
 
-/// What can be wrong with a site, in the order of [`Row::problems`].
+/// Names of the problems that a site can have, in the order of [`SiteRow::problems`].
 const PROBLEMS: [&str; 5] = ["unreachable", "behind", "notApplied", "failed", "drift"];
-/// Most rows of one answer.
+/// Maximum number of rows per response.
 const ROWS_MAX: usize = 200;
-/// Age at which a request renews the listing.
+/// Maximum age of a cached listing before a request rebuilds it.
 const AGE_MAX: Duration = Duration::from_secs(2);
-/// Most namespaces with a listing; the node then starts over.
+/// Maximum number of namespaces with a cached listing. Exceeding it clears the cache.
 const NAMESPACES_MAX: usize = 256;
 
-/// The listings of a node, by namespace.
+/// Cached site listings, by namespace.
 #[derive(Default)]
 pub(crate) struct Listings(Mutex<BTreeMap<String, Arc<Slot>>>);
 
@@ -47,11 +47,11 @@ struct Slot {
     renewal: Turn<()>,
 }
 
-/// The sites of a namespace at one moment.
+/// Snapshot of the sites of a namespace and their problems.
 pub(super) struct Listing {
-    /// Log position up to which the listing has all changes.
+    /// Log position up to which the listing reflects all changes.
     pub(super) position: u64,
-    /// Hash of the sites' problems and of what rollouts wait for. Both change without a write.
+    /// Hash of the sites' problems and the reasons why rollouts are waiting. Both can change without a write.
     pub(super) digest: blake3::Hash,
     pub(super) made: Instant,
     rows: Vec<Row>,
@@ -61,9 +61,9 @@ pub(super) struct Listing {
 #[derive(Clone)]
 struct Row {
     site: Arc<Resolved>,
-    /// The labels with the region, where selectors look for them.
+    /// The site's labels plus its region label, as a resource that label selectors can match.
     selectable: Arc<Value>,
-    /// Whether the site reports another desired configuration than this node has.
+    /// Whether the desired configuration that the site reports differs from the one that this node resolves.
     has_not_heard: bool,
     problems: [bool; PROBLEMS.len()],
 }
@@ -118,7 +118,8 @@ pub(crate) async fn sites(
     .await
 }
 
-/// Returns the last listing if that suffices, and else a new one. Concurrent requests share the work.
+/// Returns the cached listing if `suffices` accepts it, and otherwise rebuilds it. Concurrent requests share one
+/// rebuild.
 pub(super) async fn listing(
     api: &Api,
     namespace: &str,
@@ -154,7 +155,7 @@ pub(super) async fn listing(
     Ok(listing)
 }
 
-/// Judges the sites that changed since the last listing, and reads the presence of all.
+/// Builds the listing's rows, reusing those of unchanged sites and refreshing the presence of all.
 fn rows(api: &Api, sites: &EverySite, before: &[Row]) -> Vec<Row> {
     let now_ms = api.now_ms();
     let mut before = before.iter().peekable();

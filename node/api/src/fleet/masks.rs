@@ -1,6 +1,7 @@
-//! Values of the centre that a site's local override hides.
+//! Detects centrally configured values that a site's local override masks.
 //!
-//! The two writes meet in no document, so neither is a conflict. Both sides still have to hear of it.
+//! The two writes go to different documents, so they are not a CRDT conflict, but the site and the central operators
+//! both need to be told.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{Inputs, PathChange, explain, impact_unmasked};
@@ -11,14 +12,14 @@ use serde_json::Value;
 
 use crate::Api;
 
-/// Type of the condition, at a site and at a profile.
+/// Type of the condition that reports masked values on sites and profiles.
 pub(crate) const MASKED: &str = "Masked";
-/// Maximum number of masks of one site. Each costs an explanation.
+/// Maximum number of masked values reported per site, because each needs a call to `explain`.
 const MASKS_MAX: usize = 16;
 /// Maximum length of a value in a message, in characters.
 const VALUE_CHARS_MAX: usize = 40;
 
-/// A path at which a site has another value than the centre gives it.
+/// Path at which a site's local override masks the centrally configured value.
 #[derive(Debug)]
 pub(crate) struct Mask {
     pub(crate) path: String,
@@ -29,7 +30,7 @@ pub(crate) struct Mask {
 }
 
 impl Mask {
-    /// Returns the masks of a site. Costs nothing without a local override.
+    /// Returns the values that the site's local override masks. Skips resolution if the site has no local override.
     pub(crate) fn all(inputs: &Inputs<'_>) -> Vec<Self> {
         let is_local = |name: &str| name.strip_suffix(".local") == Some(inputs.site.name);
         if !inputs.overrides.iter().any(|object| is_local(object.name)) {
@@ -55,13 +56,14 @@ impl Mask {
     }
 }
 
-/// Says what a site's local override hides, if anything.
+/// Returns a message that lists the masked values, or `None` if there are none.
 pub(crate) fn message(masks: &[Mask]) -> Option<String> {
     let all: Vec<String> = masks.iter().map(Mask::said).collect();
     (!all.is_empty()).then(|| format!("the local override hides {}", all.join(", ")))
 }
 
-/// Returns a warning for the write of a local override, or of an operator's override that one hides.
+/// Returns a warning if the override being written masks central values (a local override), or is itself masked by the
+/// site's local override.
 pub(crate) fn warning(
     api: &Api,
     held: &Held,

@@ -1,7 +1,8 @@
-//! Presence of sites: phases, and the part of a site's status that says when and where it was heard.
+//! Site presence: the liveness phases, and the part of a site's status that says when and by which hub it was last
+//! seen.
 //!
-//! A connected site is heard all the time. So its status names no times, and stays the same while nothing happens.
-//! Tables always show the times.
+//! The status of a connected site omits timestamps, which would otherwise change it constantly. Tables always show
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +13,18 @@ use serde_json::{Value, json};
 use crate::http::status_error::StatusError;
 use crate::{Api, Presence};
 
-/// Limit of the phase `Fresh`. A site without a session counts as moving to another hub until then.
+/// Time since last contact at which a site stops being `Fresh`. Until then, a site without a session is assumed to be
+/// failing over to another hub.
 const FRESH_MS: u64 = 5_000;
-/// Limit of the phase `Stale`. A session with a dead site lasts longer.
+/// Time since last contact at which a `Stale` site becomes `Unreachable`. It is shorter than the timeout of a session
+/// with a dead site.
 const STALE_MS: u64 = 10_000;
-/// Limit of the phase `Unreachable`.
+/// Time since last contact at which an `Unreachable` site becomes `Lost`.
 const UNREACHABLE_MS: u64 = 24 * 3_600_000;
-/// All phases.
+/// Names of all presence phases.
 const PHASES: [&str; 5] = ["Fresh", "Stale", "Unreachable", "Lost", "Unknown"];
-/// Maximum difference of two readings of one time, in milliseconds. The clocks of node and engine drift apart.
+/// Tolerance when comparing two readings of the same timestamp, in milliseconds, because the clocks of node and sync
+/// engine drift apart.
 const DRIFT_MS_MAX: u64 = 1_500;
 
 /// Presence of a site at the time when its status was computed.
@@ -28,12 +32,12 @@ const DRIFT_MS_MAX: u64 = 1_500;
 pub(crate) struct ShownPresence {
     pub(super) presence: Presence,
     pub(super) phase: &'static str,
-    /// Whether the status names times: the site is away, or the hub that reports it is.
+    /// Whether the status includes timestamps, which it does if the site or the hub that reports it is not `Fresh`.
     names_times: bool,
 }
 
 impl ShownPresence {
-    /// Reads the present presence of a site.
+    /// Captures a site's current presence.
     pub(crate) fn now(api: &Api, site: &Document) -> Self {
         let presence = api.backend().presence(site.namespace(), site.name());
         let now_ms = api.now_ms();
@@ -42,7 +46,8 @@ impl ShownPresence {
         Self { phase, names_times: phase != "Fresh" || is_old, presence }
     }
 
-    /// Returns whether nothing happened between two readings. Time alone moves `asOf`.
+    /// Returns whether two snapshots are equivalent, ignoring changes that are due only to the passage of time, such as
+    /// `asOf`.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         let facts = |shown: &Self| {
             let Presence { hub, synced, why, cut_by_operator, .. } = shown.presence.clone();
@@ -71,7 +76,7 @@ impl ShownPresence {
     }
 }
 
-/// Adds the present times to a `Site` resource, for a table.
+/// Adds the current `lastSeen` and `asOf` timestamps to a `Site` resource, for table output.
 pub(crate) fn with_times(api: &Api, mut site: Value) -> Value {
     let name = |key: &str| site["metadata"][key].as_str().unwrap_or_default();
     let presence = api.backend().presence(name("namespace"), name("name"));
@@ -107,7 +112,7 @@ impl Presence {
     }
 }
 
-/// Returns the phase of a site or hub without a session, from the time at which it was last heard.
+/// Returns the presence phase of a disconnected site or hub, given the time at which it was last seen.
 pub fn phase(last_seen_ms: Option<u64>, now_ms: u64) -> &'static str {
     match last_seen_ms.map(|last_seen_ms| now_ms.saturating_sub(last_seen_ms)) {
         None => "Unknown",

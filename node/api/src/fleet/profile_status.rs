@@ -1,7 +1,7 @@
-//! The status of a profile, computed by the node that answers.
+//! Computes the status of a profile on the node that serves the request.
 //!
-//! It counts the sites that the profile applies to, from their resolution and their own reports. Only the
-//! moves of rollouts are stored.
+//! The status counts the sites that the profile applies to, using their resolved configurations and their own reports.
+//! Only the rollout steps are stored in the profile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,22 +17,22 @@ use crate::Api;
 /// Maximum number of paths or sites that a condition names.
 const NAMED_MAX: usize = 5;
 
-/// The reach of profiles, by name.
+/// Site counts of each profile, by profile name.
 pub(crate) type Reaches = BTreeMap<String, Reach>;
 
-/// What the status of a profile depends on, of the profile itself.
+/// The fields of a profile that its status depends on, and the site counts last published.
 #[derive(Debug)]
 pub(crate) struct Published {
     revision: String,
     lifecycle: Option<String>,
-    /// What hubs wrote for rollouts.
+    /// The stored `status`, in which hubs record rollout steps.
     stored: Value,
-    /// The reach in the last status.
+    /// Site counts in the last published status.
     shown: Option<Reach>,
 }
 
 impl Published {
-    /// Reads a `Profile` resource.
+    /// Extracts the relevant fields from a `Profile` resource.
     pub(crate) fn of(profile: &Value) -> Self {
         let spec = &profile["spec"];
         let lifecycle = spec["lifecycle"].as_str().map(str::to_owned);
@@ -44,7 +44,7 @@ impl Published {
         }
     }
 
-    /// Returns the status with this reach, unless it is as before.
+    /// Records `reach` and returns the new status, or `None` if the counts are unchanged.
     pub(crate) fn news(&mut self, reach: Reach) -> Option<Value> {
         let status = (self.shown.as_ref() != Some(&reach)).then(|| reach.status(self));
         self.shown = Some(reach);
@@ -52,7 +52,7 @@ impl Published {
     }
 }
 
-/// The sites that a profile reaches.
+/// Counts of the sites that a profile applies to, by state, with sample details for its conditions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reach {
     matched: u64,
@@ -65,9 +65,9 @@ pub(crate) struct Reach {
     masked: u64,
     /// Sites that do not resolve, or could not apply their desired configuration.
     failed: u64,
-    /// Sites without a session that were last heard 5 seconds ago or earlier. Their reports may be old.
+    /// Disconnected sites that were last seen at least 5 seconds ago, whose reports may be outdated.
     stale: u64,
-    /// A damaged document, if it leaves open whether some site matches the profile or has applied it.
+    /// Name of a damaged document that makes it unknown whether some site matches or has applied the profile.
     damaged: Option<String>,
     /// Ambiguous paths, and the objects that set them.
     ambiguities: BTreeSet<String>,
@@ -76,7 +76,7 @@ pub(crate) struct Reach {
     failures: BTreeSet<String>,
 }
 
-/// Counts the sites that these profiles reach.
+/// Counts, for each of `profiles`, the sites that it applies to.
 pub(crate) fn reaches(api: &Api, sites: &[Arc<Resolved>], profiles: Vec<String>) -> Reaches {
     let now_ms = api.now_ms();
     let mut reaches: Reaches = profiles.into_iter().map(|name| (name, Reach::default())).collect();
@@ -155,7 +155,7 @@ fn count(reaches: &mut Reaches, site: &Resolved, is_stale: impl FnOnce() -> bool
     }
 }
 
-/// Adds a note and keeps only the first few by name.
+/// Inserts a message, keeping only the first `NAMED_MAX` in lexicographic order.
 fn note(notes: &mut BTreeSet<String>, what: impl FnOnce() -> String) {
     notes.insert(what());
     if notes.len() > NAMED_MAX {
@@ -220,7 +220,7 @@ impl Reach {
     }
 }
 
-/// Returns a condition that is true if any site is counted.
+/// Builds a condition that is true if `sites` is non-zero, with `notes` in its message.
 fn noted(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Value {
     let listed: Vec<&str> = notes.iter().map(String::as_str).collect();
     match sites {

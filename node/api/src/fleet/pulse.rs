@@ -1,4 +1,5 @@
-//! `GET /v1/pulse`: the one watch of a page. It sends a line when the page should read again, whatever changed.
+//! `GET /v1/pulse`: the web UI's only watch. It streams a line whenever anything changed, which tells the UI to reload
+//! its data.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,22 +23,23 @@ use crate::http::server::Stop;
 use crate::http::status_error::StatusError;
 use crate::{Api, Caller};
 
-/// Pause between two looks, and the least age of a listing that a write outdates.
+/// Polling interval, and the minimum age of a listing before a write causes it to be rebuilt.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Least time between two lines.
+/// Minimum interval between two notifications.
 const LINE_EVERY: Duration = Duration::from_millis(400);
-/// Interval at which presence is read. One more line follows the last change after this time, because other hubs
-/// and cached counts follow a moment later.
+/// Interval at which presence is polled. It is also the delay of one extra notification after the last change, because
+/// other hubs and cached counts lag slightly.
 const PRESENCE_EVERY: Duration = Duration::from_secs(1);
-/// Longest silence. An empty line then keeps proxies from closing the watch, and shows that the node lives.
+/// Keep-alive interval. After this much silence, an empty line stops proxies from closing the watch and shows that the
+/// node is alive.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// An edge without a link of its own counts as cut off if its site has heard no hub for so long.
+/// Time without any hub contact by its site after which an edge that has no uplink of its own counts as disconnected.
 const CONTACT_MS: u64 = 2_000;
 
 #[derive(Deserialize)]
 struct Question {
     namespace: Option<String>,
-    /// Ends the watch after this time.
+    /// Duration after which the watch ends.
     wait: Option<String>,
 }
 
@@ -71,9 +73,9 @@ pub(crate) async fn pulse(
         owes_line: false,
     };
     let lines = futures_util::stream::unfold(pulse, |mut pulse| async move {
-        // The client connects again, and learns the cause from that answer.
+        // The client reconnects, and gets the error in that response.
         let line =
-            pulse.next().await.inspect_err(|error| tracing::debug!(%error, "a page's watch ends")).ok()??;
+            pulse.next().await.inspect_err(|error| tracing::debug!(%error, "web UI watch ended")).ok()??;
         Some((Ok::<_, Infallible>(line), pulse))
     });
     Ok(([(header::CONTENT_TYPE, "application/jsonl")], Body::from_stream(lines)).into_response())
@@ -115,7 +117,7 @@ impl Pulse {
 
     async fn line(&self, is_cut_off: bool) -> Result<Value, StatusError> {
         let as_of_ms = self.api.backend().freshness().as_of_ms;
-        // An edge that has heard no hub since its start knows only when its newest change was made.
+        // An edge that has had no hub contact since it started can report only the time of its newest change.
         let newest_ms = if as_of_ms.is_none() { self.api.newest_change_ms().await? } else { None };
         Ok(
             json!({"isCutOff": is_cut_off, "asOf": as_of_ms.map(rfc3339), "newestChange": newest_ms.map(rfc3339)}),

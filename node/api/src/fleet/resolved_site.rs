@@ -1,4 +1,4 @@
-//! One site: its desired configuration, and whether it runs that configuration.
+//! A resolved site: a summary of its desired configuration, and conditions that say whether it runs that configuration.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::masks::Mask;
 
-/// Summary of a site's resolution.
+/// Summary of the result of resolving a site's desired configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) config_hash: String,
@@ -24,7 +24,7 @@ pub(crate) struct Outcome {
     pub(crate) apps: Vec<String>,
     /// The apps that follow a channel, each with that channel.
     pub(super) channels: Vec<(String, String)>,
-    /// Whether the layers give the site Kubernetes objects.
+    /// Whether the desired configuration includes Kubernetes objects.
     has_objects: bool,
     pub(crate) conditions: Vec<Value>,
     pub(crate) failed: Option<(String, String)>,
@@ -39,7 +39,7 @@ pub(crate) struct Outcome {
     pub(crate) damaged: Vec<Document>,
 }
 
-/// A site with its desired configuration.
+/// A site's documents together with the summary of its desired configuration.
 pub(crate) struct Resolved {
     pub(crate) facts: Arc<SiteFacts>,
     pub(crate) outcome: Arc<Outcome>,
@@ -76,7 +76,8 @@ impl Outcome {
         }
     }
 
-    /// Withdraws a resolution from the readable documents if a damaged document of the namespace could change it.
+    /// Replaces the summary, which was computed from the readable documents, with a `DocumentDamaged` failure if one of
+    /// the `damaged` documents could affect the site.
     pub(super) fn unless_damaged(
         self: Arc<Self>,
         site: &Document,
@@ -142,19 +143,20 @@ impl Resolved {
         self.outcome.failed.is_none().then(|| self.behind().next().is_none())
     }
 
-    /// Returns a condition that a node reported. False conditions come first.
+    /// Returns the condition of type `kind` from the nodes' reports, preferring one whose status is `False`.
     pub(super) fn reported(&self, kind: &str) -> Option<Value> {
         let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
         let (report, condition) = found.min_by_key(|(_, condition)| condition["status"] != "False")?;
         Some(self.by(&report, condition.clone()))
     }
 
-    /// Returns the condition `Healthy`, if a node of the site has a check.
+    /// Returns the worst `Healthy` condition among the site's nodes; `None` if none has a health check.
     pub(crate) fn healthy(&self) -> Option<Value> {
         self.worst(HEALTHY, "NoCheck")
     }
 
-    /// Returns the condition `Compliant`, if a node of the site observes anything.
+    /// Returns the site's `Compliant` (no drift) condition; `None` if no node observes drift. `True` becomes `Unknown`
+    /// if the site is not connected or a node does not report drift.
     pub(crate) fn compliant(&self, is_heard: bool) -> Option<Value> {
         let found = self.worst(COMPLIANT, "NothingObserved")?;
         let unknown = |reason, message| Some(condition(COMPLIANT, "Unknown", reason, message));
@@ -177,7 +179,8 @@ impl Resolved {
         self.cluster().and_then(|cluster| cluster["apps"].as_object()).into_iter().flatten()
     }
 
-    /// Returns the condition `Cluster`, if a node runs the site's cluster or one should.
+    /// Returns the `Cluster` condition; `None` if no node reports a cluster and the site has no desired Kubernetes
+    /// objects.
     pub(crate) fn cluster_condition(&self) -> Option<Value> {
         let Some(cluster) = self.cluster() else {
             let message = "the site has spec.objects, and none of its nodes runs `driftless cluster`";
@@ -192,14 +195,14 @@ impl Resolved {
         Some(condition("Cluster", status, state, message))
     }
 
-    /// Returns the worst state of content among the nodes, if the site needs any.
+    /// Returns the worst content download state among the site's nodes; `None` if the site needs no content.
     pub(crate) fn content_state(&self) -> Option<&'static str> {
         CONTENT_STATES
             .into_iter()
             .find(|state| self.reports().any(|report| report.field(CONTENT)["state"] == *state))
     }
 
-    /// Returns the worst condition of a type among the nodes, without those that give the reason `idle`.
+    /// Returns the worst condition of type `kind` among the nodes, ignoring those whose reason equals `idle`.
     fn worst(&self, kind: &str, idle: &str) -> Option<Value> {
         let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
         let found = found.filter(|(_, found)| found["reason"] != idle);
@@ -209,7 +212,8 @@ impl Resolved {
         Some(self.by(&report, worst.clone()))
     }
 
-    /// Returns the reason that a node gives for not running the current desired configuration.
+    /// Returns the false `Applied` condition of a node that has received the current desired configuration but does not
+    /// run it.
     fn refusal(&self) -> Option<Value> {
         let is_current =
             |report: &Report<'_>| report.field("desired")["configHash"] == *self.outcome.config_hash;
@@ -299,13 +303,13 @@ pub(crate) fn condition(kind: &str, status: &str, reason: &str, message: &str) -
     json!({"type": kind, "status": status, "reason": reason, "message": message})
 }
 
-/// Reason of a condition that is unknown, and of a rollout that waits, because a document is damaged.
+/// Reason given by an unknown condition or a waiting rollout when the cause is a damaged document.
 pub(super) const DOCUMENT_DAMAGED: &str = "DocumentDamaged";
 
 /// States of the content at a site, worst first.
 pub(crate) const CONTENT_STATES: [&str; 5] = ["Invalid", "NoRoom", "Waiting", PREFETCHING, "Complete"];
 
-/// Reasons for not running the desired configuration that are no failures.
+/// Reasons of a false `Applied` condition that mean waiting rather than failure.
 pub(super) const WAITS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHING, "Pending", "NoProfile"];
 
 /// Returns the hash of the active configuration, as the site reports it.

@@ -1,9 +1,9 @@
-//! A cache of resolved sites, kept up to date with the replica.
+//! Cache of resolved sites, updated incrementally from the replica.
 //!
-//! Counting the sites of a profile needs every site. So this cache keeps each resolved site, and resolves
-//! only affected sites after a change: `update.rs` finds them.
+//! Counting the sites of a profile requires the resolution of every site, so the cache keeps them all and, after a
+//! change, re-resolves only the affected ones, which `update.rs` determines.
 //!
-//! Concurrent requests wait for one update and share its result.
+//! Concurrent requests wait for a single update and share its result.
 
 mod update;
 
@@ -25,33 +25,35 @@ use crate::documents::DOCUMENTS_PER_READ;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 
-/// Maximum number of sites that a request resolves or counts on its own thread. More would delay other requests.
+/// Maximum number of sites that a request resolves or counts inline. Larger batches run on a blocking thread, so that
+/// they do not delay other requests.
 pub(crate) const FEW_SITES: usize = 64;
 /// Maximum number of cached namespaces.
 const NAMESPACES_MAX: usize = 4_096;
 
-/// Every site of a namespace with its desired configuration.
+/// All resolved sites of a namespace, by `Site` document.
 pub(crate) type EverySite = Arc<BTreeMap<Document, Arc<Resolved>>>;
 
-/// Resolved sites, by namespace.
+/// Cache of resolved sites, by namespace.
 #[derive(Default)]
 pub(crate) struct Sites {
     by_namespace: Mutex<BTreeMap<String, Arc<Turn<Known>>>>,
     pub(super) damaged: DamagedDocuments,
 }
 
-/// The resolved sites of one namespace.
+/// Cached resolved sites of one namespace, with indexes over them.
 #[derive(Default)]
 struct Known {
     follower: Follower,
-    /// Log position up to which the sites show all changes; `None` before the first resolution.
+    /// Log position up to which the cache reflects all changes; `None` before the first resolution.
     position: Option<u64>,
-    /// Objects of the namespace; `None` before the first resolution, and at an edge.
+    /// Resolution inputs (profiles, overrides, catalog) last used; `None` before the first resolution, and always on an
+    /// edge.
     desired: Option<Arc<NamespaceInputs>>,
     sites: EverySite,
-    /// The sites that each profile applies to, or makes fail.
+    /// Index from profile name to the sites that it applies to or causes to fail resolution.
     by_profile: BTreeMap<String, BTreeSet<Document>>,
-    /// The sites that do not resolve. Profiles may apply to them that they do not list.
+    /// Sites that fail to resolve. Their list of matching profiles may be incomplete.
     failed: BTreeSet<Document>,
     /// The damaged documents of the namespace.
     damaged: BTreeSet<Document>,
@@ -59,14 +61,14 @@ struct Known {
     repairs: u64,
 }
 
-/// Returns every site of a namespace with its desired configuration. Costs only the changes since the last
-/// call.
+/// Returns all resolved sites of a namespace. The cost is proportional to the changes since the last call.
 pub(crate) async fn every_site(api: &Api, namespace: &str) -> Result<EverySite, StatusError> {
     let durable = *api.backend().positions().borrow();
     read_known(api, namespace, durable, |known| Arc::clone(&known.sites)).await
 }
 
-/// Returns the objects that the present sites of a namespace need, without the damaged ones, and the names of those.
+/// Returns the resolution inputs for the existing sites of a namespace, excluding damaged documents, and the names of
+/// the documents excluded.
 pub(super) fn readable_inputs(
     api: &Api,
     held: &Held,
@@ -81,7 +83,8 @@ pub(super) fn readable_inputs(
     api.model().readable_objects(held, namespace)
 }
 
-/// Returns the sites that any of these profiles applies to, may apply to, or makes fail, as of a log position or a later one.
+/// Returns the sites that any of `profiles` applies to, may apply to, or causes to fail, as of log position `position`
+/// or later.
 pub(crate) async fn sites_of(
     api: &Api,
     namespace: &str,
@@ -97,16 +100,16 @@ pub(crate) async fn sites_of(
     read_known(api, namespace, position, read).await
 }
 
-/// The sites that use a document or do not resolve, counted at a log position.
+/// Number of sites that use a document or fail to resolve, as of a log position.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Users {
     pub(crate) sites: usize,
-    /// Number of all sites of the namespace.
+    /// Total number of sites in the namespace.
     pub(crate) total: usize,
     pub(crate) position: u64,
 }
 
-/// Counts the users of a profile, an app or a release. Returns `None` for another document.
+/// Counts the sites that use a profile, an app or a release. Returns `None` for other kinds.
 pub(crate) async fn users(api: &Api, document: &Document) -> Result<Option<Users>, StatusError> {
     let scope = document.scope();
     let app = match scope.kind() {
@@ -130,7 +133,7 @@ pub(crate) async fn users(api: &Api, document: &Document) -> Result<Option<Users
     read_known(api, document.namespace(), durable, count).await.map(Some)
 }
 
-/// Brings the sites of a namespace up to a log position, and reads them.
+/// Updates a namespace's cache to at least log position `position`, and calls `read` on it.
 async fn read_known<T>(
     api: &Api,
     namespace: &str,
@@ -163,7 +166,8 @@ impl Sites {
 }
 
 impl Known {
-    /// An edge has one site and little memory. So it keeps no objects, and starts over after each change that matters.
+    /// Updates the cache on an edge, which has one site and little memory: it keeps no resolution inputs, and rebuilds
+    /// from scratch after each relevant change.
     async fn catch_up_at_edge(&mut self, api: &Api, namespace: &str) -> Result<(), StatusError> {
         if self.position.take().is_some() && api.local().namespace == namespace {
             let own = api.clone();
@@ -184,7 +188,7 @@ impl Known {
         let mut follower = self.follower;
         let is_first = self.desired.is_none();
         if is_first && api.local().site.is_none() {
-            // The first reading of all objects is too long for this thread.
+            // The initial load of all inputs is too slow to run on the calling thread.
             let (own, of) = (own.clone(), of.clone());
             api.read(move |held| readable_inputs(&own, held, &of)).await?.map_err(StatusError::internal)?;
         }
@@ -203,7 +207,8 @@ impl Known {
         };
         let (follower, mut changed, (desired, mut damaged), mut sites) =
             api.read_briefly(read).await?.map_err(StatusError::internal)?;
-        // The sites are at least as new as the changes. The follower lists newer changes again.
+        // The sites read here are at least as new as `changed`. The follower reports any newer changes on the next
+        // update.
         let facts = loop {
             if let Some((facts, damaged_sites)) = sites {
                 damaged.extend(damaged_sites);
@@ -231,12 +236,12 @@ impl Known {
         Ok(())
     }
 
-    /// Returns the sites that these profiles apply to or make fail, some several times.
+    /// Returns the sites that any of `profiles` applies to or causes to fail, possibly with duplicates.
     fn reached_by<'p>(&self, profiles: impl Iterator<Item = &'p str>) -> impl Iterator<Item = &Document> {
         profiles.filter_map(|profile| self.by_profile.get(profile)).flatten()
     }
 
-    /// Takes the resolution of a site, or forgets a site that is gone.
+    /// Stores a site's resolution, or removes the site for `None`, and updates the indexes.
     fn set(&mut self, site: Document, now: Option<Arc<Resolved>>) {
         let sites = Arc::make_mut(&mut self.sites);
         let before = match &now {

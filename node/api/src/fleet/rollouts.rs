@@ -1,4 +1,5 @@
-//! Rollouts at a running hub. [`driftless_fleet::rollout`] decides; this module brings it sites and time.
+//! Runs rollouts on a hub. [`driftless_fleet::rollout`] makes the decisions; this module supplies it with site states
+//! and the time.
 
 mod complete_state;
 mod coordination;
@@ -18,7 +19,8 @@ use crate::Api;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 
-/// Why each rollout that this hub coordinates waits. It changes too often for a document.
+/// Reason why each rollout that this hub coordinates is waiting. Kept in memory because it changes too often to store
+/// in a document.
 #[derive(Default)]
 pub(crate) struct Waits(Mutex<BTreeMap<Document, Wait>>);
 
@@ -32,7 +34,7 @@ async fn read(api: &Api, document: &Document) -> Result<Option<Arc<Rollout>>, St
     Ok(rollout.map_err(StatusError::internal)?.map(Arc::new))
 }
 
-/// Returns the names of the other hubs to which this node has a link.
+/// Returns the names of the other hubs with which this node has a session.
 pub(super) async fn linked_hubs(api: &Api) -> Result<BTreeSet<String>, StatusError> {
     let hubs = api.read(|held| hubs::enrolled(held)).await?.map_err(StatusError::internal)?;
     let linked =
@@ -40,11 +42,11 @@ pub(super) async fn linked_hubs(api: &Api) -> Result<BTreeSet<String>, StatusErr
     Ok(linked.map(|(name, _)| name).collect())
 }
 
-/// Runs a function on the sites of a rollout's namespace, by rank. Sites that never reported run nothing, and are
-/// left out.
+/// Calls `act` with the sites of a rollout's namespace, sorted by rank. Sites that have never reported are omitted,
+/// because they run nothing.
 ///
-/// So are the sites that the rollout may affect, but whose state is unknown because a document is damaged. The function
-/// then also gets such a document.
+/// Sites whose state is unknown because of a damaged document are omitted too. If the rollout may depend on any of
+/// them, `act` also receives that document.
 async fn with_sites<T: Send + 'static>(
     api: &Api,
     rollout: &Arc<Rollout>,
@@ -68,7 +70,7 @@ async fn with_sites<T: Send + 'static>(
             let subject = site.facts.subject();
             let has_taken_up = site.facts.taken_up().contains_key(rollout.said("id"));
             let is_affected = match moving.kind() {
-                // A site that does not resolve does not tell its apps. It may fail because of this one.
+                // A site that fails to resolve has no app list, and this app may be the cause of the failure.
                 Kind::App if outcome.failed.is_some() => {
                     has_taken_up || outcome.app_at_fault.as_deref() == Some(moving.name())
                 }

@@ -1,4 +1,4 @@
-//! `GET /v1/sites/{namespace}/{name}`: a site with its links, exceptions, drift and one page of its machines.
+//! `GET /v1/sites/{namespace}/{name}`: a site with its links, overrides, drift and one page of its machines.
 
 use axum::extract::{Path, State};
 use axum::http::Uri;
@@ -18,7 +18,7 @@ use crate::http::request;
 use crate::http::status_error::{StatusError, named};
 use crate::{Api, Caller};
 
-/// Most machines, and most differences, of one answer.
+/// Maximum number of machines, and of drift items, per response.
 const PAGE: usize = 50;
 
 #[derive(Deserialize)]

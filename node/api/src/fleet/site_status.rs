@@ -1,8 +1,8 @@
-//! The status of sites, and the caches that answers about sites share.
+//! Computes the status of sites, and owns the caches that requests about sites share.
 //!
-//! The status of a site combines two sources. The site reports its own state in its `SiteStatus`. The node
-//! that answers computes the desired configuration, matched profiles, presence and conditions. None of it is
-//! stored with the `Site`. Unknown facts are `Unknown`.
+//! A site's status combines two sources: what the site reports in its `SiteStatus`, and what the serving node computes
+//! (desired configuration, matching profiles, presence and conditions). None of it is stored in the `Site` document.
+//! Conditions that cannot be determined are `Unknown`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,33 +28,33 @@ use crate::{Api, Presence};
 /// Conditions that only the site itself can report.
 const SITE_SAYS: [&str; 3] = ["Held", "Inventory", CATCHING_UP];
 
-/// From this number on, sites are resolved together with all others of their namespace, and cached.
+/// Number of sites from which a request uses the namespace-wide cache instead of resolving sites individually.
 const MANY_SITES: usize = 64;
 /// Maximum number of cached resolutions. A hub is designed for 10,000 sites.
 const REMEMBERED_MAX: usize = 20_000;
 
-/// What the node derives from its replica for requests. Each cached resolution is valid until one of its
-/// inputs changes.
+/// Caches that the node derives from its replica to serve requests about sites. A cached resolution is valid until one
+/// of its inputs changes.
 #[derive(Default)]
 pub(crate) struct Cache {
     outcomes: Mutex<BTreeMap<Document, Remembered>>,
     model: Mutex<ReadModel>,
-    /// At an edge: the objects that may matter to its site.
+    /// On an edge, the objects that can affect its own site.
     relevant: Mutex<Relevant>,
     threads: Threads,
     pub(crate) every: Sites,
 }
 
-/// The stamp of an outcome's inputs, and the outcome.
+/// Hash of a resolution's inputs, and the resulting summary.
 type Remembered = ([u8; 32], Arc<Outcome>);
 
 impl Api {
-    /// Returns the read model of the fleet. Requests use it in turns of the replica's owner.
+    /// Locks the fleet's read model. Requests use it inside their reads of the replica.
     pub(crate) fn model(&self) -> MutexGuard<'_, ReadModel> {
         self.0.sites.model.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the inputs for resolving the sites of a namespace, in a turn of the replica's owner.
+    /// Returns the resolution inputs of a namespace. Must be called inside a read of the replica.
     ///
     /// A hub caches them. An edge has little memory and few requests, so it reads them each time.
     pub(crate) fn inputs(&self, held: &Held, namespace: &str) -> Result<Arc<NamespaceInputs>, StoreError> {
@@ -65,7 +65,8 @@ impl Api {
         }
     }
 
-    /// Returns the inputs that the present sites of a namespace need. An edge reads only those of its one site.
+    /// Returns the resolution inputs for the existing sites of a namespace. An edge reads only those that its own site
+    /// needs.
     pub(crate) fn inputs_of_sites(
         &self,
         held: &Held,
@@ -79,12 +80,13 @@ impl Api {
         NamespaceInputs::collect_for(held, &facts, &mut relevant).map(Arc::new)
     }
 
-    /// Returns whether an edge's site resolves as at the last call of [`Api::inputs_of_sites`].
+    /// Returns whether no change since the last call of [`Api::inputs_of_sites`] affects the resolution of this edge's
+    /// site.
     pub(crate) fn passes_over_changes(&self, held: &Held) -> bool {
         self.0.sites.relevant.lock().unwrap_or_else(PoisonError::into_inner).passes_over(held)
     }
 
-    /// Returns the inputs with some resources changed or removed.
+    /// Returns a copy of `inputs` with the `changed` resources replaced, or removed for `None`.
     pub(crate) fn inputs_with(
         &self,
         held: &Held,
@@ -99,7 +101,7 @@ impl Api {
         Ok(inputs)
     }
 
-    /// Returns the threads that requests about many sites share.
+    /// Returns the worker threads shared by requests that resolve many sites.
     pub(crate) fn threads(&self) -> &Threads {
         &self.0.sites.threads
     }
@@ -111,7 +113,7 @@ impl Api {
         self.read(move |held| api.inputs(held, &namespace)).await?.map_err(StatusError::internal)
     }
 
-    /// Returns the inputs with some resources changed or removed.
+    /// Like [`Api::inputs_with`], but performs its own read of the replica.
     pub(crate) async fn desired_with(
         &self,
         desired: Arc<NamespaceInputs>,
@@ -126,7 +128,7 @@ impl Api {
     }
 }
 
-/// Resolves sites of a namespace, unless a cached result is still valid.
+/// Resolves the given sites of a namespace, reusing cached results that are still valid.
 pub(crate) async fn resolved(
     api: &Api,
     namespace: &str,
@@ -153,7 +155,8 @@ pub(crate) async fn resolved(
     .await
 }
 
-/// Computes the status of each site among some documents. It keeps nothing, and costs only these sites.
+/// Computes the status of each `Site` in `views` (`None` for other kinds), without caching and without resolving other
+/// sites.
 pub(crate) async fn statuses_once(api: &Api, views: &[View]) -> Result<Vec<Option<Value>>, StatusError> {
     let mut statuses = Vec::with_capacity(views.len());
     for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()).map(<[View]>::to_vec)
@@ -212,7 +215,7 @@ impl Cache {
     }
 }
 
-/// Returns the status of a site: its own report, with what this node computes.
+/// Builds a site's status from its own report and the fields that this node computes.
 pub(super) fn status(api: &Api, resolved: &Resolved, shown: &ShownPresence) -> Value {
     let mut status = match resolved.facts.report.as_deref().and_then(|report| report.get("status")) {
         Some(Value::Object(fields)) => fields.clone(),
@@ -249,7 +252,7 @@ pub(super) fn status(api: &Api, resolved: &Resolved, shown: &ShownPresence) -> V
     Value::Object(status)
 }
 
-/// Returns the condition `Synced`: whether the site holds all events for it that this node holds.
+/// Builds the `Synced` condition: whether the site has stored all events that this node has for it.
 fn synced(presence: &Presence) -> Value {
     let (status, reason) = match presence.synced {
         Some(true) => ("True", "HoldsEverything"),

@@ -1,4 +1,4 @@
-//! The sites of a namespace with their own reports, read in turns of the replica's owner, and their resolution.
+//! Reads the sites of a namespace and their reports in batches on the writer thread, and resolves them.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use crate::Api;
 use crate::documents::DOCUMENTS_PER_READ;
 use crate::http::status_error::StatusError;
 
-/// Returns every site of a namespace, with the result of another read.
+/// Returns the facts of every site in a namespace, together with the result of `read_also`.
 ///
-/// Both usually share one turn of the owner. The sites are never older than the other result.
+/// Both usually run in a single read of the replica. The sites are never older than the other result.
 pub(crate) async fn every_fact_and<T: Send + 'static>(
     api: &Api,
     namespace: &str,
@@ -37,7 +37,7 @@ pub(crate) async fn every_fact_and<T: Send + 'static>(
     }
 }
 
-/// Returns every site of a namespace. Unchanged sites keep their earlier allocation.
+/// Returns the facts of every site in a namespace. Unchanged sites share their previous allocation.
 pub(crate) async fn every_fact(api: &Api, namespace: &str) -> Result<SitesFacts, StatusError> {
     loop {
         let own = api.clone();
@@ -49,14 +49,15 @@ pub(crate) async fn every_fact(api: &Api, namespace: &str) -> Result<SitesFacts,
     }
 }
 
-/// Resolves some sites of a namespace, also while documents of it are damaged.
+/// Resolves the given sites of a namespace, tolerating damaged documents.
 pub(crate) async fn some_sites(
     api: &Api,
     namespace: &str,
     sites: Vec<View>,
 ) -> Result<Vec<Arc<Resolved>>, StatusError> {
     let names: Vec<Document> = sites.iter().map(|site| site.document.clone()).collect();
-    // Resolving only these sites is cheaper, but fails at a damaged document. Any other failure recurs below.
+    // Resolving only these sites is cheaper, but fails on a damaged document. Any other error recurs in the fallback
+    // below.
     if !has_damage(api, namespace)
         && let Ok(sites) = resolved(api, namespace, sites).await
     {
@@ -66,7 +67,7 @@ pub(crate) async fn some_sites(
     Ok(names.iter().filter_map(|site| every.get(site).cloned()).collect())
 }
 
-/// Computes statuses as [`statuses_once`] does, also while documents are damaged.
+/// Like [`statuses_uncached`], but tolerates damaged documents.
 pub(crate) async fn statuses_of_page(api: &Api, views: &[View]) -> Result<Vec<Option<Value>>, StatusError> {
     let mut statuses = Vec::with_capacity(views.len());
     for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()) {

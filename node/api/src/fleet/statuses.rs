@@ -1,7 +1,7 @@
-//! Follows the statuses that a node computes for sites and profiles, so that feeds learn which of them changed.
+//! Tracks the computed statuses of sites and profiles, so that watch feeds learn which of them changed.
 //!
-//! A site's status depends on its report, on profiles and overrides, and on presence. A profile's status depends on
-//! all sites of its namespace.
+//! A site's status depends on its report, on profiles and overrides, and on presence. A profile's status depends on all
+//! sites of its namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::Api;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 
-/// Statuses by document.
+/// Computed statuses, each with its document.
 pub(crate) type Found = Vec<(Document, Value)>;
 
-/// What the last computed statuses depend on, by namespace.
+/// Inputs of the last computed status of each site and profile, by namespace.
 #[derive(Default)]
 pub(crate) struct Statuses {
     sites: BTreeMap<String, BTreeMap<Document, Site>>,
@@ -32,16 +32,16 @@ pub(crate) struct Statuses {
 
 struct Site {
     resolved: Arc<Resolved>,
-    /// Presence in the last status; `None` if the status has to be computed again.
+    /// Presence in the last computed status; `None` if the status must be recomputed.
     shown: Option<ShownPresence>,
 }
 
-/// Returns whether a node computes the status of this kind.
+/// Returns whether the status of this kind is computed by the serving node instead of stored.
 pub(crate) fn is_computed(kind: Kind) -> bool {
     matches!(kind, Kind::Site | Kind::Profile)
 }
 
-/// Returns whether a change of one kind can change the computed status of the other.
+/// Returns whether a change to a document of kind `changed` can affect the computed status of kind `computed`.
 pub(crate) fn can_move(changed: Kind, computed: Kind) -> bool {
     let decides = matches!(
         changed,
@@ -51,7 +51,7 @@ pub(crate) fn can_move(changed: Kind, computed: Kind) -> bool {
 }
 
 impl Statuses {
-    /// Computes the statuses of documents that are new or have changed, as of a log position or a later one.
+    /// Computes and starts tracking the statuses of new or changed documents, as of log position `position` or later.
     pub(crate) async fn of(
         &mut self,
         api: &Api,
@@ -86,15 +86,15 @@ impl Statuses {
         Ok(found)
     }
 
-    /// Forgets a document that is gone.
+    /// Stops tracking a deleted document.
     pub(crate) fn forget(&mut self, document: &Document) {
         let namespace = document.namespace();
         self.sites.get_mut(namespace).map(|sites| sites.remove(document));
         self.profiles.get_mut(namespace).map(|profiles| profiles.remove(document));
     }
 
-    /// Computes the statuses that may have changed. `moved` names the namespaces in which an input of them was
-    /// written, and `looks` says whether to read presence again.
+    /// Recomputes the statuses that may have changed. `changed_namespaces` lists the namespaces in which a status input
+    /// was written, and `poll_presence` says whether to refresh presence too.
     pub(crate) async fn news(
         &mut self,
         api: &Api,
@@ -115,7 +115,7 @@ impl Statuses {
                     }
                 }
             }
-            // Thousands of sites take milliseconds, which must not delay other requests.
+            // Thousands of sites take milliseconds, so this runs on a blocking thread to avoid delaying other requests.
             let mut taken = std::mem::take(sites);
             let own = api.clone();
             let looked = blocking(move || {
@@ -140,7 +140,8 @@ impl Statuses {
         Ok(found)
     }
 
-    /// Computes the status of one profile. Returns `None` if it has many sites, which readers had better count together.
+    /// Recomputes the status of one profile. Returns `None` if it has too many sites to count inline; readers then
+    /// count all profiles in one pass.
     pub(crate) async fn of_small(
         &mut self,
         api: &Api,
@@ -159,14 +160,14 @@ impl Statuses {
         Ok(Some(status.map(|status| (profile.clone(), status)).collect()))
     }
 
-    /// Reads the presence of one site again, and returns its status if that changed.
+    /// Refreshes the presence of one site, and returns its status if that changed.
     pub(crate) fn look_at(&mut self, api: &Api, document: &Document) -> Option<Value> {
         self.sites.get_mut(document.namespace())?.get_mut(document)?.news(api, document, true)
     }
 }
 
 impl Site {
-    /// Returns the new status, unless it is as before.
+    /// Returns the site's new status, or `None` if it is unchanged.
     fn news(&mut self, api: &Api, document: &Document, looks: bool) -> Option<Value> {
         if self.shown.is_some() && !looks {
             return None;
@@ -181,7 +182,7 @@ impl Site {
     }
 }
 
-/// Counts the sites that profiles reach, and returns the statuses that are new.
+/// Counts the sites of each profile, and returns the profile statuses that changed.
 async fn of_profiles(
     api: &Api,
     namespace: &str,

@@ -1,11 +1,11 @@
-//! `GET /v1/audit` lists changes, newest first, with author, sites, time and reason.
+//! `GET /v1/audit` lists changes, newest first, with author, affected sites, time and reason.
 //!
-//! The node answers from the events that it holds, effective or void. A page has the newest matching events
-//! by their authors' clocks, and `continue` leads to older ones. The node reads its logs in pages, and keeps
-//! only one page of the answer in memory. So each page costs a pass over the scopes that can hold a match.
+//! The node serves it from its stored events, including invalidated ones. A page contains the newest matching events by
+//! their authors' clocks, and the `continue` token leads to older ones. The node streams its logs and keeps only one
+//! response page in memory, so each page costs a scan of all scopes that can contain a match.
 //!
-//! Reports of sites are left out by default, except void ones. An event of a profile, an override or an app
-//! concerns the sites to which that object applies now.
+//! Site reports are omitted by default, unless they were invalidated. An event on a profile, override or app is
+//! attributed to the sites to which that object applies now.
 
 mod concerned_sites;
 
@@ -32,11 +32,11 @@ use crate::resolution::as_of::{each_page, moment};
 use crate::{Api, Caller};
 use concerned_sites::Concerns;
 
-/// Default number of events in one answer.
+/// Default number of events per response.
 const SHOWN: usize = 100;
-/// Maximum number of events in one answer.
+/// Maximum number of events per response.
 const SHOWN_MAX: usize = 1_000;
-/// Maximum number of sites that an entry names; it counts all.
+/// Maximum number of site names listed per entry. The count covers all sites.
 const SITES_NAMED_MAX: usize = 5;
 
 #[derive(Debug, Default, Deserialize)]
@@ -52,36 +52,36 @@ struct AuditQuery {
     effect: Option<String>,
     since: Option<String>,
     until: Option<String>,
-    /// Includes the reports of sites.
+    /// Whether to include site reports.
     all: Option<String>,
     limit: Option<usize>,
     #[serde(rename = "continue")]
     continued: Option<String>,
 }
 
-/// Filter of a request.
+/// Parsed filter of an audit request.
 struct Filter {
     namespace: Option<String>,
     kind: Option<Kind>,
     name: Option<String>,
     site: Option<String>,
     labels: LabelSelector,
-    /// Part of the author's name, in lower case.
+    /// Lower-case substring to match in the author's name.
     user: Option<String>,
-    /// Part of the reason, in lower case.
+    /// Lower-case substring to match in the reason.
     reason: Option<String>,
     effect: Option<Wanted>,
     since_ms: u64,
     until_ms: u64,
     all: bool,
     limit: usize,
-    /// Includes events of the whole fleet.
+    /// Whether to include events of the fleet-wide scope.
     fleet: bool,
-    /// Limits the answer to events older than this.
+    /// Pagination cursor: only events that sort before this key match.
     before: Option<Place>,
 }
 
-/// Sort key of an event in the answer: its time, then its id.
+/// Sort key of an event in an audit response: its timestamp, then its id.
 type Place = (u64, EventId);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,15 +103,14 @@ pub(crate) async fn audit(
     let mut filter = filter(&api, request::query(&uri)?).await?;
     filter.fleet = caller.may(Right::Read, None).is_ok();
     if !filter.fleet {
-        // A caller with roles in some namespaces has to name one of them. It sees no events of the whole
-        // fleet.
+        // A caller with only namespaced roles must name one of its namespaces, and sees no fleet-wide events.
         check_reading_in(&caller, filter.namespace.as_deref())?;
     }
     let local = api.local().clone();
     let may_see = move |scope: &&Scope| caller.may_see(&local, scope).is_ok();
     let scopes: Vec<Scope> = api.read(move |held| held.scopes().filter(may_see).cloned().collect()).await?;
-    // The sites of an event are computed first if the filter needs them. Otherwise they are computed only for
-    // shown events.
+    // Resolve the sites before the scan only if the filter needs them. Otherwise resolve only the namespaces of the
+    // returned events.
     let mut concerns = Concerns::default();
     if filter.asks_for_sites() || filter.effect == Some(Wanted::Denied) {
         for namespace in namespaces(&scopes, filter.namespace.as_deref()) {
@@ -255,11 +254,11 @@ impl Filter {
         self.site.is_some() || !self.labels.is_empty()
     }
 
-    /// Returns whether a scope can hold a match.
+    /// Returns whether a scope can contain a matching event.
     fn may_be_in(&self, scope: &Scope) -> bool {
         let is_ours = |namespace: &str| self.namespace.as_deref().is_none_or(|wanted| wanted == namespace);
         match scope.kind() {
-            // Events of the whole fleet belong to no particular site.
+            // Fleet-wide events belong to no particular site.
             ScopeKind::Fleet => {
                 self.fleet && !self.asks_for_sites() && self.kind.is_none_or(Kind::is_fleet_wide)
             }
@@ -326,8 +325,8 @@ impl Filter {
     }
 }
 
-/// Returns whether nodes write this document about themselves, all day. Changes by operators at a site do not
-/// count.
+/// Returns whether the document is a status report that nodes write continuously, as opposed to a change by an
+/// operator.
 fn is_said_by_sites(document: &Document) -> bool {
     matches!(document.kind(), Kind::SiteStatus | Kind::Machine | Kind::DriftReport | Kind::HubStatus)
 }

@@ -1,7 +1,7 @@
 //! `GET /v1/blame/{kind}/{namespace}/{name}` returns the author, time and reason of each value of a resource.
 //!
-//! The answer holds the resource, and one entry for each register that it shows. A client that prints the
-//! resource line by line finds the entry of a line by its pointer. `?at=` asks for a past time.
+//! The response contains the resource and one entry per visible register, which a client can look up by JSON pointer
+//! while it prints the resource. `?at=` selects a past time.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ struct BlameQuery {
     at: Option<String>,
 }
 
-/// Serves kinds without namespaces.
+/// Serves blame for a fleet-wide (non-namespaced) document.
 pub(crate) async fn fleet_wide(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -43,7 +43,7 @@ pub(crate) async fn fleet_wide(
     blame(&api, readable(&api, &caller, &kind, None, &name)?, &uri).await
 }
 
-/// Serves kinds with namespaces.
+/// Serves blame for a namespaced document.
 pub(crate) async fn namespaced(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -93,7 +93,7 @@ async fn state(
     }
 }
 
-/// Returns the winner of each register, by ascending path.
+/// Returns the winning value of each register with its provenance, in ascending path order.
 fn values(held: &Held, state: &DocumentState) -> Vec<Value> {
     let entry = |(path, values): (&str, &[driftless_core::document::Stamped])| {
         let winner = values.first()?;

@@ -1,8 +1,7 @@
-//! `GET /v1/changes?since=N` returns the documents that changed after a position, and waits if none did.
+//! `GET /v1/changes?since=N` is a long poll for the documents that changed after a log position.
 //!
-//! The answer names documents without their content, and clients read those that they need. `since` is
-//! the `position` of an earlier answer, or the `resourceVersion` of a list. As in watches, the node refuses those of
-//! another replica.
+//! The response lists only names, and clients fetch the documents that they need. `since` is the `position` of an
+//! earlier response, or the `resourceVersion` of a list. As with watches, versions from another replica are rejected.
 
 use std::time::Duration;
 
@@ -20,11 +19,11 @@ use crate::kubernetes::feed::changes::Expired;
 use crate::kubernetes::feed::expired;
 use crate::{Api, StatusError};
 
-/// Maximum wait.
+/// Maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(300);
-/// Default wait.
+/// Default duration of a long poll, in milliseconds.
 const WAIT_DEFAULT_MS: u64 = 30_000;
-/// Maximum number of changes in one answer.
+/// Maximum number of changes per response.
 const CHANGES_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
@@ -35,7 +34,7 @@ struct ChangesQuery {
     limit: Option<usize>,
 }
 
-/// Answers as soon as there are changes, or with an empty list when the wait is over.
+/// Responds as soon as there are changes, or with an empty list when the long poll times out.
 pub(crate) async fn changes(
     State(api): State<Api>,
     stop: Option<Extension<Stop>>,
@@ -75,8 +74,8 @@ pub(crate) async fn changes(
     Ok(Json(json!({"changes": entries, "position": api.versions().format(last)})))
 }
 
-/// Waits for a change, until the client's timeout ends or the node stops. In each case the caller answers
-/// with the current state.
+/// Waits until `change` completes, the client's timeout expires or the node stops. In each case the caller then
+/// responds with the current state.
 pub(crate) async fn wait_for(
     news: impl Future<Output = ()>,
     wait: Duration,
@@ -96,12 +95,12 @@ pub(crate) fn wait(text: Option<&str>, default_ms: u64) -> Result<Duration, Stat
     let ms = match text {
         None => default_ms,
         Some(text) => parse_duration(text)
-            .ok_or_else(|| StatusError::bad_request(format!("wait: {text:?} is no duration such as 60s")))?,
+            .ok_or_else(|| StatusError::bad_request(format!("wait: {text:?} is not a duration such as 60s")))?,
     };
     Ok(Duration::from_millis(ms).min(WAIT_MAX))
 }
 
-/// Takes a place among the requests that wait.
+/// Acquires a permit for a watch or long poll, or fails with 429.
 pub(crate) fn waiter(api: &Api) -> Result<tokio::sync::OwnedSemaphorePermit, StatusError> {
     std::sync::Arc::clone(&api.0.waiters)
         .try_acquire_owned()

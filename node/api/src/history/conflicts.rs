@@ -1,7 +1,7 @@
-//! `GET /v1/conflicts` and `POST /v1/conflicts/ack`: losing values of concurrent writes.
+//! `GET /v1/conflicts` and `POST /v1/conflicts/ack`: lists and acknowledges the losing values of concurrent writes.
 //!
-//! All replicas pick one common winner. The losers stay listed until a later write that has seen them,
-//! or an acknowledgement. Conflicts in kubectl's record of the last apply are left out.
+//! All replicas pick the same winner. Losers stay listed until a causally later write or an acknowledgement supersedes
+//! them. Conflicts in kubectl's last-applied-configuration annotation are omitted.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ use crate::kubernetes::resource_version::LAST_APPLIED;
 use crate::write::{check_may_write, refusal};
 use crate::{Api, Caller};
 
-/// Maximum number of documents in one answer.
+/// Maximum number of documents per response.
 const DOCUMENTS_MAX: usize = 1_000;
 
 #[derive(Default, Deserialize)]
@@ -40,8 +40,9 @@ struct ConflictsQuery {
     continued: Option<String>,
 }
 
-/// Lists documents with conflicts, by kind, namespace and name. `truncated` shows that there are more, and
-/// `continue` leads to them. The first page also has `masked`, if local overrides hide values of the centre.
+/// Lists documents with conflicts, ordered by kind, namespace and name. `truncated` indicates further pages, and
+/// `continue` is the token for the next. The first page also has `masked` if local overrides mask centrally configured
+/// values.
 pub(crate) async fn list(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -94,7 +95,7 @@ pub(crate) async fn list(
     Ok(api.warn_of_damage(&reader, namespace.as_deref(), None, Json(answer)))
 }
 
-/// Lists the masks of those local overrides that `is_wanted` accepts.
+/// Lists the values masked by the local overrides that `is_wanted` accepts.
 async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<Value>, StatusError> {
     let overrides = api.read(|held| held.names(Kind::Override, None, &BTreeMap::new())).await?;
     let mut sites: BTreeMap<&str, Vec<Document>> = BTreeMap::new();
@@ -114,7 +115,7 @@ async fn masks(api: &Api, is_wanted: impl Fn(&Document) -> bool) -> Result<Vec<V
     Ok(rows)
 }
 
-/// Encodes the last document of an answer as a token.
+/// Encodes the last document of a page as a `continue` token.
 fn token(document: &Document) -> String {
     format!("{}/{}/{}", document.kind().name(), document.namespace(), document.name())
 }
@@ -137,14 +138,14 @@ struct Acknowledgement {
     kind: String,
     namespace: Option<String>,
     name: String,
-    /// Pointers of the conflicts; empty for all conflicts of the document.
+    /// JSON pointers of the conflicts to acknowledge; empty for all conflicts of the document.
     #[serde(default)]
     paths: Vec<String>,
     #[serde(default)]
     reason: String,
 }
 
-/// Confirms the winning values, which ends the conflicts.
+/// Acknowledges conflicts by confirming their winning values, which resolves them.
 pub(crate) async fn acknowledge(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,

@@ -1,14 +1,14 @@
-//! `POST /v1/revert/{event}` takes back one event by writing a new one.
+//! `POST /v1/revert/{event}` reverts one event by writing a compensating event.
 //!
-//! The revert changes every path that still shows the event's value. The path gets the value that it would
-//! have without the event. This is the earlier value, or a concurrent one of another hub. Later writes of
-//! others at the path, above it or below it stay, and are listed. `?force=true` overwrites them too.
+//! Every path at which the event's value still wins gets the value that it would have without the event: the previous
+//! value, or a concurrent one from another hub. Later writes at the path, an ancestor or a descendant are kept and
+//! listed, unless `?force=true` overwrites them too.
 //!
-//! To take back a creation, the revert deletes the resource. To take back a deletion, it creates the resource
-//! again, with concurrent writes of others.
+//! Reverting a creation deletes the resource. Reverting a deletion recreates it, including writes that were concurrent
+//! with the deletion.
 //!
-//! The new event passes the checks and limits of any other write. `?dryRun=All` writes nothing.
-//! `?all=true` takes back the whole command that wrote the event: see [`batch`].
+//! The new event is subject to the same checks and limits as any other write. `?dryRun=All` writes nothing. `?all=true`
+//! reverts all writes of the command that produced the event: see [`batch`].
 
 mod batch;
 
@@ -53,16 +53,16 @@ struct RevertQuery {
 /// JSON values by pointer.
 type Registers = BTreeMap<String, Value>;
 
-/// Changes that take an event back.
+/// Planned write that reverts an event.
 struct Plan {
     wish: Wish,
     /// Changed paths, with their values before and after.
     changed: Vec<Value>,
-    /// Later writes of others, which stay.
+    /// Later writes by other events, which the revert keeps.
     left: Vec<Value>,
 }
 
-/// Reverts an event, named by the start of its id.
+/// Reverts the event identified by an id prefix.
 pub(crate) async fn revert(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -116,7 +116,7 @@ pub(crate) async fn revert(
     Ok(Json(answer))
 }
 
-/// Plans and writes the revert in one turn of the owner, so that no other write comes between.
+/// Plans and writes the revert in a single command on the writer thread, so that no other write can interleave.
 fn taken_back(
     api: &Api,
     held: &mut Held,
@@ -215,12 +215,12 @@ fn unwritten(
         let path = operation.path();
         let since = written_since(state, event, operation);
         let is_standing = since.is_empty();
-        // kubectl's record of the last apply may have changed since, and is not listed.
+        // kubectl's last-applied-configuration annotation may have changed since, but is not reported as a later write.
         if path != LAST_APPLIED {
             plan.left.extend(since);
         }
         if is_standing || is_forced {
-            // An empty map does not hide values below it, so writes of others into it stay.
+            // An empty map does not shadow its descendants, so later writes into it are kept.
             let reaches_below = is_forced || !is_empty_map(operation);
             restore(&mut wanted, if is_standing { &without } else { &was }, path, reaches_below);
         }
@@ -236,7 +236,7 @@ fn unwritten(
     plan
 }
 
-/// Returns later writes of others that are visible at the event's path, above it or below it.
+/// Returns the later writes by other events that are visible at the operation's path, an ancestor or a descendant.
 fn written_since(state: &DocumentState, event: &Event, operation: &Operation) -> Vec<Value> {
     let path = operation.path();
     let is_others = |values: &[Stamped]| values.first().is_some_and(|winner| winner.stamp.id != event.id());
@@ -264,21 +264,21 @@ fn is_empty_map(operation: &Operation) -> bool {
     matches!(operation, Operation::Put { value, .. } if value_of(value) == json!({}))
 }
 
-/// Replaces the values at a path and above it by those of `from`, and with `reaches_below` also those below
-/// it.
+/// Replaces the values at `path` and its ancestors with those of `from`, and also its descendants if `reaches_below` is
+/// set.
 fn restore(wanted: &mut Registers, from: &Registers, path: &str, reaches_below: bool) {
     let is_related =
         |other: &str| other == path || (reaches_below && is_below(other, path)) || is_below(path, other);
     wanted.retain(|other, _| !is_related(other));
     for (other, value) in from.iter().filter(|(other, _)| is_related(other)) {
-        // A value above the path would hide writes of others.
+        // A value at an ancestor would shadow writes by other events.
         if !wanted.keys().any(|known| is_below(known, other)) {
             wanted.insert(other.clone(), value.clone());
         }
     }
 }
 
-/// Plans to create a deleted resource again, in the state that it would have without the deletion.
+/// Plans the revert of a deletion: recreates the resource in the state that it would have without the deletion.
 fn undeleted(
     event: &Event,
     without: &DocumentState,
@@ -307,7 +307,8 @@ fn undeleted(
     }
 }
 
-/// Plans to delete the resource that the event created, unless others wrote into it since.
+/// Plans the revert of a creation: deletes the resource, unless other events have since modified it and the revert is
+/// not forced.
 fn uncreated(event: &Event, state: &DocumentState, is_forced: bool) -> Result<Plan, StatusError> {
     let others =
         state.registers().filter(|(_, values)| values.iter().any(|value| value.stamp.id != event.id()));
@@ -347,7 +348,7 @@ fn registers(resource: &Value) -> Registers {
     seen.map(|(path, text)| (path, value_of(&text))).collect()
 }
 
-/// Returns losing values of others that the revert removed from the conflicts without showing them.
+/// Returns the losing values of other events whose conflicts the revert resolved without making those values visible.
 fn settled(before: &DocumentState, now: &DocumentState, shown: &Value, reverted: &Event) -> Vec<Value> {
     let own = json!(reverted.id().to_string());
     let listed = lost(now);

@@ -1,4 +1,4 @@
-//! The `Accept` header of requests to the Kubernetes API, which answers in JSON or YAML, whole or as metadata.
+//! Content negotiation for the Kubernetes API: JSON or YAML, and full objects or metadata only.
 
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
@@ -10,18 +10,19 @@ use serde_json::{Value, json};
 
 use super::status_error::StatusError;
 
-/// Form of an answer.
+/// Representation of a response, negotiated from the `Accept` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// The handler decides between resources and a table.
+    /// JSON; the handler chooses between resources and a `Table`.
     Json,
     Yaml,
-    /// Resources without spec and status, for clients that follow names and labels alone.
+    /// `PartialObjectMetadata`: resources without spec and status.
     Metadata,
 }
 
 impl Form {
-    /// Returns the form that the client prefers. Paths outside the Kubernetes API have forms of their own.
+    /// Returns the representation that the client prefers, or 406 if it accepts none. Paths outside the Kubernetes API
+    /// negotiate their own formats.
     pub(super) fn wanted(request: &Request) -> Result<Self, StatusError> {
         if request.uri().path().starts_with("/api") {
             Self::parse(request.headers()).ok_or_else(StatusError::not_acceptable)
@@ -30,7 +31,8 @@ impl Form {
         }
     }
 
-    /// Returns the first known form among those of the greatest weight, or `None` if the client takes none.
+    /// Returns the first supported representation in order of descending `q` weight, or `None` if the client accepts
+    /// none.
     fn parse(headers: &HeaderMap) -> Option<Self> {
         let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let mut alternatives: Vec<(f32, Option<Self>)> =
@@ -43,7 +45,7 @@ impl Form {
         alternatives.into_iter().find_map(|(_, form)| form)
     }
 
-    /// Writes a JSON answer in this form. A watch is JSON lines, never YAML.
+    /// Converts a JSON response to this representation. Watches stream JSON lines, so they cannot be YAML.
     pub(super) async fn write(self, response: Response, is_watch: bool) -> Response {
         let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|value| {
             value.to_str().is_ok_and(|media_type| media_type.starts_with("application/json"))
@@ -65,7 +67,7 @@ impl Form {
             Ok(bytes) => bytes,
             Err(error) => return StatusError::internal(error).into_response(),
         };
-        // The answer to HEAD has no body.
+        // A response to HEAD has no body.
         let Ok(value) = serde_json::from_slice::<Value>(&bytes) else {
             return Response::from_parts(parts, Body::from(bytes));
         };
@@ -80,7 +82,8 @@ impl Form {
     }
 }
 
-/// Returns an alternative's weight, and its form if this node writes it. An alternative of weight 0 is none.
+/// Parses one media range of an `Accept` header into its weight and representation. The latter is `None` if it is
+/// unsupported or has weight 0.
 fn alternative(text: &str) -> Option<(f32, Option<Form>)> {
     let mut parts = text.split(';').map(str::trim);
     let media_type = parts.next().filter(|media_type| !media_type.is_empty())?.to_ascii_lowercase();
@@ -102,7 +105,7 @@ fn alternative(text: &str) -> Option<(f32, Option<Form>)> {
     Some((weight, form.filter(|_| weight > 0.0)))
 }
 
-/// Returns a resource or a list without specs and statuses. A refusal stays whole.
+/// Strips a resource or list down to its metadata. A `Status` error is returned unchanged.
 fn metadata_of(value: &Value) -> Value {
     let partial = |kind: &str, value: &Value| json!({"kind": kind, "apiVersion": "meta.k8s.io/v1", "metadata": value["metadata"]});
     match value["items"].as_array() {
@@ -116,7 +119,7 @@ fn metadata_of(value: &Value) -> Value {
     }
 }
 
-/// Does the same with the events of a watch, one per line. Each part of a watch ends with a line.
+/// Applies `metadata_of` to watch events, one per line. Each chunk of a watch body ends at a line boundary.
 fn metadata_of_events(lines: Bytes) -> Bytes {
     let lines = lines.split_inclusive(|byte| *byte == b'\n').map(|line| {
         let Ok(mut event) = serde_json::from_slice::<Value>(line) else { return line.to_vec() };

@@ -1,5 +1,5 @@
-//! Middleware for every request: authentication, access rules, limits, and the freshness of the replica. It
-//! also adds the headers that every answer carries.
+//! Middleware for every request: authentication, authorisation, concurrency limits and the staleness check. It also
+//! adds the headers common to all responses.
 
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
@@ -25,13 +25,13 @@ const AS_OF: HeaderName = HeaderName::from_static("x-driftless-as-of");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-driftless-last-contact");
 const NODE: HeaderName = HeaderName::from_static("x-driftless-node");
 const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
-/// Prefix of the headers with which Kubernetes clients ask to act as another user.
+/// Prefix of the Kubernetes impersonation headers.
 const IMPERSONATION: &str = "impersonate-";
 
-/// Checks a request before its handler runs, and adds headers to the answer.
+/// Admits or rejects a request before its handler runs, and adds the common response headers.
 pub(crate) async fn gate(State(api): State<Api>, request: Request, next: Next) -> Response {
     let timed = Timed::begin(&request);
-    // Where the client takes no form, `admit` refuses the request.
+    // If the client accepts no supported representation, `admit` rejects the request.
     let form = Form::wanted(&request).unwrap_or(Form::Json);
     let is_watch = query(request.uri()).is_ok_and(|query: ListQuery| is_true(query.watch.as_deref()));
     let response = match admit(&api, request) {
@@ -53,7 +53,7 @@ pub(crate) async fn gate(State(api): State<Api>, request: Request, next: Next) -
 fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>), StatusError> {
     let _step = tracing::trace_span!("check").entered();
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
-    // No rule means that the path or the method does not exist. Only known callers learn that.
+    // Without a rule, the path or method does not exist. Only authenticated callers may learn that.
     let rule = route.and_then(|route| Rule::of_route(request.method(), &route));
     if rule.is_some_and(|rule| rule.needs == Needs::Nothing) {
         return Ok((request, None));
@@ -75,11 +75,11 @@ fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>)
     }
     if let Some(rule) = rule {
         rule.allows(caller, api.local()).map_err(|why| refused(&why))?;
-        // A session must not make credentials that outlast it.
+        // A web UI session must not be able to create credentials that outlive it.
         let administers =
             matches!(rule.needs, Needs::Everywhere(Right::Administer) | Needs::There(Right::Administer));
         if administers && bearer(request.headers()).is_some_and(|token| token.starts_with(session::PREFIX)) {
-            return Err(refused("a session of the page may not administer; use the command line"));
+            return Err(refused("a web UI session may not administer; use the command line"));
         }
     }
     Form::wanted(&request)?;
@@ -99,11 +99,11 @@ fn admit(api: &Api, mut request: Request) -> Result<(Request, Option<Admission>)
     Ok((request, Some((permit, share))))
 }
 
-/// A place among the running requests, and one unit of the caller's quota.
+/// Slot in the node's concurrent-request limit, and one unit of the caller's own quota.
 type Admission = (tokio::sync::OwnedSemaphorePermit, Share<String>);
 
-/// The credential that the caller presented, for the few handlers that need its voucher. Finding the voucher
-/// costs two signature checks.
+/// Credential that the caller presented, kept for the few handlers that need its issuer. The issuer is determined
+/// lazily, because that costs two signature verifications.
 #[derive(Clone)]
 pub(crate) struct Vouched {
     token: Option<String>,
@@ -120,13 +120,13 @@ impl Vouched {
         match (&self.token, &self.certificates) {
             (Some(token), _) => api.backend().voucher(Shown::Token(token)),
             (None, Some(Presented(chain))) => api.backend().voucher(Shown::Certificates(chain)),
-            // A program that embeds the node calls it directly, and has its keys.
+            // A program that embeds the node calls it in-process, and already has its keys.
             (None, None) => Voucher::Own,
         }
     }
 }
 
-/// Returns the holder of the bearer token. A refusal is counted, and the log names the sender.
+/// Authenticates the request's bearer token. A rejection is counted, and logged with the client's address.
 fn holder_of_token(api: &Api, request: &Request) -> Result<Holder, StatusError> {
     let has_certificate = request.extensions().get().is_some_and(|Presented(chain)| !chain.is_empty());
     let refusal = if has_certificate { StatusError::refused_certificate } else { StatusError::unauthorized };
@@ -134,7 +134,7 @@ fn holder_of_token(api: &Api, request: &Request) -> Result<Holder, StatusError> 
     holder_of(api, token, request.extensions().get())
 }
 
-/// Returns the holder of an access token, or of the token of a page's session.
+/// Returns the holder of an access token or a web UI session token.
 pub(crate) fn holder_of(api: &Api, token: &str, newcomer: Option<&Newcomer>) -> Result<Holder, StatusError> {
     if token.starts_with(session::PREFIX) {
         let holder = session::holder(api, token).ok_or_else(StatusError::session_ended)?;
@@ -163,7 +163,7 @@ struct StalenessQuery {
 fn check_staleness(api: &Api, uri: &Uri) -> Result<(), StatusError> {
     let Some(text) = query::<StalenessQuery>(uri)?.max_staleness else { return Ok(()) };
     let limit_ms = parse_duration(&text).ok_or_else(|| {
-        StatusError::bad_request(format!("max-staleness: {text:?} is no duration such as 30s"))
+        StatusError::bad_request(format!("max-staleness: {text:?} is not a duration such as 30s"))
     })?;
     let Some(as_of_ms) = api.backend().freshness().as_of_ms else {
         return Err(StatusError::unavailable(
@@ -181,7 +181,7 @@ fn check_staleness(api: &Api, uri: &Uri) -> Result<(), StatusError> {
     }
 }
 
-/// Tells proxies to keep no answer, and to pass on each part of a watch as it comes.
+/// Adds headers that tell proxies not to cache the response, and not to buffer a streamed one.
 fn say_to_proxies(response: &mut Response) {
     let is_stream = response.body().size_hint().exact().is_none();
     let headers = response.headers_mut();

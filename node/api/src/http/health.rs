@@ -1,6 +1,6 @@
-//! `/healthz`, `/livez` and `/readyz`, which answer without a credential.
+//! `/healthz`, `/livez` and `/readyz`, which require no credential.
 //!
-//! With `?verbose`, they list their checks as the API server of Kubernetes does.
+//! With `?verbose`, they list their checks like the Kubernetes API server.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,23 @@ use axum::response::{IntoResponse, Response};
 use super::status_error::StatusError;
 use crate::Api;
 
-/// Parameters of these paths. Probes of Kubernetes send some that a node does not need, such as `exclude`.
+/// Query parameters of the health endpoints. Unknown ones that Kubernetes probes send, such as `exclude`, are ignored.
 type Parameters = Query<BTreeMap<String, String>>;
 
-/// Answers that the process runs and serves.
+/// Liveness probe: succeeds whenever the process serves requests.
 pub(super) async fn healthz(Query(parameters): Parameters) -> String {
     passed("healthz", "ping", &parameters)
 }
 
-/// The newer path of [`healthz`].
+/// Same as [`healthz`], under the path that newer Kubernetes versions use.
 pub(super) async fn livez(Query(parameters): Parameters) -> String {
     passed("livez", "ping", &parameters)
 }
 
-/// Answers with 200 once the node is ready to answer reads.
+/// Readiness probe: returns 200 once the node can serve reads.
 ///
-/// A node that has just joined may still wait for its enrolment. It takes writes as soon as it holds it.
+/// A node that has just joined may still be waiting for its own enrolment event, and accepts writes only after
+/// receiving it.
 pub(super) async fn readyz(State(api): State<Api>, Query(parameters): Parameters) -> Response {
     match api.backend().ready() {
         Ok(()) => passed("readyz", "store", &parameters).into_response(),

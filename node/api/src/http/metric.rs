@@ -1,9 +1,9 @@
-//! One metric in the model of Prometheus.
+//! Prometheus metric families.
 
 /// Type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// The value only grows, from 0 at the start of the node.
+    /// Monotonically increasing value, starting at 0 when the node starts.
     Counter,
     /// The value may grow or shrink.
     Gauge,
@@ -14,7 +14,7 @@ pub enum MetricKind {
 pub struct Metric {
     /// Name without the suffix `_total` of counters; the unit comes last.
     pub name: &'static str,
-    /// Description in one sentence.
+    /// One-sentence `HELP` text.
     pub help: &'static str,
     /// Type of the metric.
     pub kind: MetricKind,

@@ -1,4 +1,5 @@
-//! `GET /metrics` returns metrics as text. Each number is read from its source, or counted where it occurs.
+//! `GET /metrics`: Prometheus metrics. Gauges are read from their source at scrape time, and counters are incremented
+//! where the event occurs.
 
 mod latency;
 pub(crate) mod sites;
@@ -18,10 +19,10 @@ use crate::{Api, StatusError};
 
 pub(crate) use self::latency::Timed;
 
-/// What the API counts for its metrics.
+/// Counters and caches behind the API's own metrics.
 #[derive(Default)]
 pub(crate) struct Counters {
-    /// Answers by class of status.
+    /// Number of responses per status class, from 1xx to 5xx.
     answers: [AtomicU64; 5],
     refused_tokens: AtomicU64,
     latency: latency::Latency,
@@ -40,7 +41,7 @@ impl Counters {
     }
 }
 
-/// Answers with all metrics, in the text format that the client prefers.
+/// Serves all metrics in the exposition format that the client prefers.
 pub(crate) async fn metrics(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -71,7 +72,7 @@ fn of_api(api: &Api) -> Vec<Metric> {
     let mut families = vec![
         Metric {
             name: "driftless_api_answers",
-            help: "Answers of the API by class of status.",
+            help: "API responses by status class.",
             kind: MetricKind::Counter,
             samples: answers.collect(),
         },
@@ -102,14 +103,14 @@ fn of_api(api: &Api) -> Vec<Metric> {
         ));
         families.push(gauge(
             "driftless_staleness_seconds",
-            "Age of what the replica holds. Prefer driftless_synced_timestamp_seconds.",
+            "Time since the replica was last in sync with a hub. Prefer driftless_synced_timestamp_seconds.",
             age(as_of_ms),
         ));
     }
     if let Some(last_contact_ms) = fresh.last_contact_ms {
         families.push(gauge(
             "driftless_hub_contact_timestamp_seconds",
-            "Time at which the node last heard a hub.",
+            "Time of the last contact with a hub.",
             seconds(last_contact_ms),
         ));
         families.push(gauge(
@@ -121,7 +122,7 @@ fn of_api(api: &Api) -> Vec<Metric> {
     families
 }
 
-/// Returns a time in the base unit of Prometheus.
+/// Converts milliseconds to seconds, the Prometheus base unit.
 fn seconds(time_ms: u64) -> f64 {
     time_ms as f64 / 1_000.0
 }

@@ -1,4 +1,5 @@
-//! The files of the page for operators, from `node/api/page`. They hold no data, so they need no credential.
+//! Static files of the web UI, embedded from `node/api/page`. They contain no fleet data, so they require no
+//! credential.
 
 use axum::extract::Path;
 use axum::http::{Uri, header};
@@ -6,7 +7,8 @@ use axum::response::{IntoResponse, Redirect, Response};
 
 use super::status_error::StatusError;
 
-/// The page loads nothing from elsewhere, stands in no frame, and cannot turn text into markup.
+/// Content Security Policy of the web UI: no cross-origin resources, no framing, and Trusted Types against markup
+/// injection.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -28,7 +30,7 @@ const FILES: &[(&str, &str)] = files![
     "start.js"
 ];
 
-/// `GET /ui`. All addresses in the page are relative, so that it also works below a proxy's prefix.
+/// `GET /ui`. All URLs in the web UI are relative, so that it also works behind a proxy's path prefix.
 pub(super) async fn index(uri: Uri) -> Result<Response, StatusError> {
     if !uri.path().ends_with('/') {
         return Ok(Redirect::temporary("ui/").into_response());
@@ -39,7 +41,7 @@ pub(super) async fn index(uri: Uri) -> Result<Response, StatusError> {
 /// `GET /ui/{file}`.
 pub(super) async fn file(Path(name): Path<String>) -> Result<Response, StatusError> {
     let found = FILES.iter().find(|(known, _)| *known == name);
-    let (_, text) = found.ok_or_else(|| StatusError::absent("the page has no such file".to_owned()))?;
+    let (_, text) = found.ok_or_else(|| StatusError::absent("the web UI has no such file".to_owned()))?;
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",

@@ -1,4 +1,4 @@
-//! Reads requests: query, body and media types. Every malformed part gives a `Status` error.
+//! Parses the parts of a request: query, body and media types. Anything malformed yields a Kubernetes `Status` error.
 
 use std::time::Duration;
 
@@ -21,17 +21,17 @@ use crate::kubernetes::table::RowObject;
 use crate::write::site_limits::MaxSites;
 use crate::{Api, BODY_BYTES_MAX};
 
-/// Maximum wait for a request's body.
+/// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum size of a large question, in bytes. Ten thousand sites with labels and variables take a few MiB.
+/// Maximum body size of a large query, in bytes. Ten thousand sites with labels and variables take a few MiB.
 const LARGE_BYTES_MAX: usize = 16 << 20;
 
-/// Answers requests for paths that do not exist.
+/// Fallback handler for unknown paths (404).
 pub(crate) async fn no_such_path(uri: Uri) -> StatusError {
     StatusError::no_such_path(uri.path())
 }
 
-/// Answers methods that a path does not support.
+/// Fallback handler for methods that a path does not support (405).
 pub(crate) async fn method_not_allowed(method: Method) -> StatusError {
     StatusError::method_not_allowed(format!("{method} is not allowed on this path"))
 }
@@ -55,7 +55,7 @@ pub(crate) fn namespace(uri: &Uri) -> Result<Option<String>, StatusError> {
     Ok(namespace.filter(|namespace| !namespace.is_empty()))
 }
 
-/// Reads a body as bytes, within the limits.
+/// Reads a request body, enforcing the size limit and the timeout.
 pub(crate) async fn body(body: Body) -> Result<Bytes, StatusError> {
     body_within(body, BODY_BYTES_MAX).await
 }
@@ -104,10 +104,10 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// Reads a large JSON question, which may name everything that a hub holds.
+/// Reads a JSON request body that may exceed the normal size limit, such as one that lists every document of a hub.
 ///
-/// A question above the usual limit waits until the previous one is answered, which bounds the memory. The
-/// returned permit ends that wait for the next question.
+/// To bound memory, only one oversized request is processed at a time: the next waits until the returned permit is
+/// dropped.
 pub(crate) async fn large_json<'a>(
     api: &'a Api,
     headers: &HeaderMap,
@@ -123,7 +123,7 @@ pub(crate) async fn large_json<'a>(
 /// Parses JSON.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Value, StatusError> {
     serde_json::from_slice(bytes)
-        .map_err(|error| StatusError::bad_request(format!("body is no JSON: {error}")))
+        .map_err(|error| StatusError::bad_request(format!("body is not valid JSON: {error}")))
 }
 
 /// Returns the media type of a request's body, without parameters.
@@ -132,7 +132,7 @@ pub(crate) fn media_type(headers: &HeaderMap) -> &str {
     value.split(';').next().unwrap_or_default().trim()
 }
 
-/// Returns whether the client holds the answer with this ETag: RFC 9110, section 13.1.2.
+/// Returns whether the request's `If-None-Match` header matches the ETag `tag` (RFC 9110, section 13.1.2).
 pub(crate) fn holds(headers: &HeaderMap, tag: &str) -> bool {
     let values = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
     let mut held = values.flat_map(|value| value.split(',')).map(str::trim);
@@ -179,7 +179,7 @@ pub(crate) struct ListQuery {
     pub(crate) send_initial_events: Option<String>,
     pub(crate) timeout_seconds: Option<u64>,
     pub(crate) include_object: Option<String>,
-    /// A parameter of Driftless: a moment, as [`crate::resolution::as_of::moment`] reads it. The default is
+    /// Driftless extension: a past time to read at, in the syntax of [`crate::resolution::as_of::moment`]. Defaults to
     /// now.
     pub(crate) at: Option<String>,
     pub(crate) limit: Option<i64>,
@@ -193,7 +193,7 @@ impl ListQuery {
     }
 }
 
-/// Returns whether a parameter is true, in the notation of Go clients.
+/// Returns whether a query parameter is true, in the spellings that Go clients use.
 pub(crate) fn is_true(parameter: Option<&str>) -> bool {
     matches!(parameter, Some("true" | "1" | "True" | "t" | "T"))
 }
@@ -203,15 +203,16 @@ pub(crate) fn is_true(parameter: Option<&str>) -> bool {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct WriteQuery {
     dry_run: Option<String>,
-    /// A parameter of Driftless: the client's reason, which becomes the event's reason.
+    /// Driftless extension: reason for the write, recorded in the event.
     pub(crate) reason: String,
-    /// A parameter of Driftless: the maximum number of sites that the write may change.
+    /// Driftless extension: maximum number of sites that the write may affect.
     max_sites: Option<String>,
-    /// A parameter of Driftless: a number of sites that passes the namespace's limit, and sets no limit itself.
+    /// Driftless extension: permission to affect this many sites despite a lower namespace limit. It sets no limit
+    /// itself.
     permit_sites: Option<String>,
-    /// A parameter of Driftless: 16 hex digits that all writes of one command share.
+    /// Driftless extension: batch id of 16 hex digits, shared by all writes of one command.
     batch: Option<String>,
-    /// A parameter of Driftless: a warning that the client does not want.
+    /// Driftless extension: a warning to suppress.
     pub(crate) ignore_warning: Option<WarningCode>,
 }
 
@@ -219,7 +220,7 @@ pub(crate) struct WriteQuery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub(crate) enum WarningCode {
     NothingMatched,
-    /// A code of a later release.
+    /// A code that only a newer release knows.
     #[serde(other)]
     Unknown,
 }
@@ -241,7 +242,7 @@ impl WriteQuery {
         self.batch.as_deref().map(parse).transpose()
     }
 
-    /// Makes the request a dry run if the options in its body say so.
+    /// Makes the request a dry run if `entries`, the `dryRun` list of the options in its body, contains `All`.
     pub(crate) fn dry_run_also(&mut self, entries: &Value) {
         if entries.as_array().is_some_and(|entries| entries.iter().any(|entry| entry == "All")) {
             self.dry_run = Some("All".to_owned());
@@ -259,11 +260,11 @@ impl WriteQuery {
     }
 }
 
-/// The resource or collection that a path names.
+/// Kind and namespace that a request path addresses.
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) served: &'static Served,
-    /// Namespace; `None` for all namespaces, or for a kind without them.
+    /// Namespace; `None` for all namespaces, or for a fleet-wide kind.
     pub(crate) namespace: Option<String>,
 }
 
@@ -276,7 +277,7 @@ pub(crate) struct ResourcePath {
 }
 
 impl ResourcePath {
-    /// Returns the kind and namespace. Only `list` accepts a kind with namespaces without naming one.
+    /// Resolves the path's kind and namespace. Fails for an unknown kind, or a namespace on a fleet-wide kind.
     pub(crate) fn target(&self) -> Result<Target, StatusError> {
         let missing = || StatusError::no_such_path(&format!("{}/{}", crate::GROUP_VERSION, self.plural));
         let served = Served::by_plural(&self.plural).ok_or_else(missing)?;
@@ -297,7 +298,7 @@ impl ResourcePath {
         let named = target.named(name);
         match Document::new(target.served.kind, namespace, name) {
             Ok(document) => Ok((target, document)),
-            // An invalid name belongs to no resource.
+            // No resource can have an invalid name.
             Err(_) => Err(StatusError::not_found(named)),
         }
     }
@@ -309,12 +310,12 @@ impl Target {
     }
 }
 
-/// Returns a JSON answer with status 201.
+/// Returns a JSON response with status 201.
 pub(crate) fn created(value: Value) -> Response {
     (axum::http::StatusCode::CREATED, axum::Json(value)).into_response()
 }
 
-/// Maximum number of sites that a refusal or a warning names.
+/// Maximum number of sites listed in an error or warning message.
 pub(crate) const SITES_NAMED_MAX: usize = 5;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! All routes with their access rules: one table for the router, `auth can-i` and `docs/ACCESS.md`.
+//! Route table with access rules, shared by the router, `auth can-i` and `docs/ACCESS.md`.
 
 use axum::Json;
 use axum::http::Method;
@@ -44,7 +44,7 @@ fn of_entries(routes: Routes) -> Routes {
         .post("/v1/transactions/{namespace}/{site}", There(Write), entries::writes::transact)
 }
 
-/// Adds the page for operators, and the routes that exist for it.
+/// Adds the web UI and the routes that only it uses.
 fn of_page(routes: Routes) -> Routes {
     routes
         .get("/ui", Nothing, page::index)
@@ -120,7 +120,7 @@ fn kubernetes(mut routes: Routes) -> Routes {
     routes
 }
 
-/// Adds Driftless's own routes that change nothing.
+/// Adds Driftless's own read-only routes.
 fn reading(routes: Routes) -> Routes {
     routes
         .get("/v1/whoami", Credential, operations::whoami)
@@ -158,7 +158,7 @@ fn reading(routes: Routes) -> Routes {
         .get("/v1/progress/{kind}/{namespace}/{name}", There(Read), progress::of_namespaced)
 }
 
-/// Adds Driftless's own routes that change something, or return more than resources.
+/// Adds Driftless's own routes that write or that require administrator rights.
 fn changing(routes: Routes) -> Routes {
     routes
         .post("/v1/conflicts/ack", There(Write), conflicts::acknowledge)

@@ -1,9 +1,9 @@
-//! The TLS server loop: it accepts connections, identifies callers, and serves HTTP/1.1.
+//! TLS server: accepts connections, authenticates client certificates, and serves HTTP/1.1.
 //!
-//! A stranger is a client that has not presented a certificate or token of the fleet. Strangers' connections
-//! are limited, in total and per address. So are the times for a handshake and for a request's head. A
-//! connection that exceeds a limit ends without affecting others. `server/places.rs` limits the connections,
-//! `server/exchange.rs` answers one request, and `server/credential.rs` ends transfers after a revocation.
+//! Connections of unauthenticated clients, which have presented no certificate or token of the fleet, are limited in
+//! total and per address, and have short timeouts for the handshake and the request headers. A connection that exceeds
+//! a limit is closed without affecting others. `server/places.rs` limits connections, `server/exchange.rs` serves one
+//! request, and `server/credential.rs` aborts transfers after a revocation.
 
 mod credential;
 mod exchange;
@@ -30,25 +30,25 @@ pub use self::credential::Holder;
 pub(crate) use self::places::Newcomer;
 pub use self::places::RESERVED_FILES;
 
-/// Maximum number of connections, or fewer if the system limits open files. The node closes further ones at
-/// once.
+/// Maximum number of connections, reduced if the open-file limit is low. At the limit, a new connection evicts the
+/// oldest unauthenticated one, or is closed if there is none.
 pub const CONNECTIONS_MAX: usize = 4_096;
-/// Maximum number of connections of strangers. For a further one, the node closes the oldest.
+/// Maximum number of unauthenticated connections. At the limit, a new connection evicts the oldest.
 pub const STRANGERS_MAX: usize = 1_024;
-/// Maximum number of strangers' connections from one address. The node closes further ones at once.
+/// Maximum number of unauthenticated connections from one address. Further ones are closed immediately.
 pub const STRANGERS_PER_ADDRESS_MAX: usize = 256;
 /// Maximum duration of a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum wait for a request's head, which also ends idle connections.
+/// Timeout for reading request headers, which is also the idle timeout of a connection.
 ///
-/// A client has to end an idle connection first. Otherwise its next request may meet the end of the
-/// connection, and get no answer. nginx keeps idle connections for 60 s, Go for 90 s, and Caddy for 120 s.
+/// It exceeds the idle timeouts of common clients (nginx 60 s, Go 90 s, Caddy 120 s), so that the client closes first.
+/// Otherwise its next request could race with the close and get no response.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(180);
-/// Maximum wait for the head of a stranger's request, which also ends a stranger's idle connection.
+/// Timeout for reading request headers on an unauthenticated connection, which is also its idle timeout.
 pub const STRANGER_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time that running requests get when the node stops.
+/// Grace period for in-flight requests when the node stops.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of a request's head, in bytes.
+/// Maximum size of a request's headers, in bytes.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Pause after a failed accept. Without it, the loop would spin when file descriptors run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -56,13 +56,12 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Identifies a client by its verified certificate chain. `None` leaves the connection anonymous.
 pub type Identify = Arc<dyn Fn(&[CertificateDer<'static>]) -> Option<Holder> + Send + Sync>;
 
-/// Certificates that the client presented: the leaf, then its issuer's. Each request of the connection
-/// carries them.
+/// Certificate chain that the client presented, leaf first. It is attached to each request of the connection.
 #[derive(Clone)]
 pub(crate) struct Presented(pub(crate) Arc<[CertificateDer<'static>]>);
 
-/// Signal for requests that wait for changes. It ends their wait when the node stops, or when the caller's
-/// credential is revoked. Requests that reach the router without the server have no signal, and wait on.
+/// Cancellation signal for watches and long polls, which ends them when the node stops or the caller's credential is
+/// revoked. Requests that reach the router without the server have no such signal, and are never cancelled.
 #[derive(Clone)]
 pub struct Stop {
     /// Turns true when the node stops.
@@ -79,7 +78,7 @@ impl Stop {
         }
     }
 
-    /// Records the caller of a request without a certificate.
+    /// Records the credential of a request that authenticated with a bearer token.
     pub(crate) fn asked_by(&self, holder: Holder) {
         self.credential.set(holder);
     }
@@ -89,7 +88,7 @@ impl Stop {
         self.credential.holder()
     }
 
-    /// Refuses a caller whose credential was revoked after the request began.
+    /// Fails with 401 if the caller's credential was revoked or expired after the request began.
     pub(crate) fn check(stop: Option<&Self>) -> Result<(), StatusError> {
         match stop {
             Some(stop) if stop.credential.has_lapsed() => Err(StatusError::refused_meanwhile()),
@@ -98,14 +97,14 @@ impl Stop {
     }
 }
 
-/// Parts of the server.
+/// HTTPS server for the API.
 #[derive(Clone)]
 pub struct Server {
     /// Current TLS configuration; client certificates are optional in it.
     pub tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     /// Identifies the holder of a certificate.
     pub identify: Identify,
-    /// Router that answers requests.
+    /// Router that handles requests.
     pub router: Router,
 }
 
@@ -126,7 +125,7 @@ impl Server {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(%error, "connections cannot be accepted; trying again");
+                        tracing::warn!(%error, "cannot accept connections; retrying");
                     }
                     tokio::time::sleep(ACCEPT_RETRY).await;
                     continue;
@@ -140,7 +139,7 @@ impl Server {
                     () = served => {}
                     () = newcomer.has_to_leave() => {}
                 }
-                // The place becomes free once the connection is closed.
+                // Release the slot only after the connection is closed.
                 drop(place);
             });
         }
@@ -152,7 +151,7 @@ impl Server {
     }
 
     async fn connection(self, stream: TcpStream, newcomer: Newcomer, mut stop: watch::Receiver<bool>) {
-        // Watch events are small, and must not wait for further ones.
+        // Disable Nagle's algorithm: watch events are small and must be sent at once.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "connection lost before the handshake");
             return;
@@ -218,6 +217,6 @@ impl Server {
 
 /// Returns when the node stops.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // If the sender is gone, its owner has ended, and the server stops too.
+    // If the sender was dropped, the node is gone and the server stops too.
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -1,7 +1,8 @@
-//! Sessions of the page: short-lived bearer tokens that stand for a certificate or an access token at one node.
+//! Web UI sessions: short-lived bearer tokens that represent a certificate or an access token on one node.
 //!
-//! A browser so keeps no lasting credential. It sends no cookie, so other pages cannot act in its name.
-//! A session ends with its time, its credential, a sign-out, or the node's run.
+//! The browser therefore stores no long-lived credential, and since no cookie is used, cross-site request forgery is
+//! not possible. A session ends when it expires, its underlying credential lapses, the user signs out, or the node
+//! restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,15 +20,15 @@ use super::server::{Holder, Stop};
 use super::status_error::StatusError;
 use crate::{Api, Caller};
 
-/// Start of each session's token.
+/// Prefix of every session token.
 pub(super) const PREFIX: &str = "session.";
 const LIFETIME_MS: u64 = 8 * 3_600_000;
-/// Most sessions at a node. It refuses further ones.
+/// Maximum number of sessions per node. Further ones are rejected.
 const SESSIONS_MAX: usize = 4_096;
-/// Most sessions of one caller. A further one ends the oldest.
+/// Maximum number of sessions per caller. A further one evicts the caller's oldest.
 const SESSIONS_PER_CALLER_MAX: usize = 64;
 
-/// The sessions of a node, by the hash of their token.
+/// A node's web UI sessions, keyed by the hash of their token.
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<BTreeMap<[u8; 32], Arc<Session>>>);
 
@@ -39,7 +40,8 @@ struct Session {
     expires_ms: u64,
 }
 
-/// `POST /v1/session`. A session's own token gets a new one with the same end, so a link with a token works once.
+/// `POST /v1/session`: creates a session. A session token is exchanged for a new one with the same expiry, so a sign-in
+/// link works only once.
 pub(super) async fn begin(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -55,7 +57,7 @@ pub(super) async fn begin(
         Some(shown) => Session::clone(&*all.remove(&key(shown)).ok_or_else(StatusError::session_ended)?),
         None => {
             let known = caller.clone();
-            // A program that embeds the node calls without a server, and names the caller itself.
+            // A program that embeds the node calls without a server, and supplies the caller itself.
             let credential =
                 stop.and_then(|stop| stop.holder()).unwrap_or_else(|| Arc::new(move || Some(known.clone())));
             Session { quota_key: caller.quota_key(), credential, expires_ms: api.now_ms() + LIFETIME_MS }
@@ -89,7 +91,7 @@ pub(super) async fn end(State(api): State<Api>, headers: HeaderMap) -> Json<Valu
     Json(json!({"ended": ended.is_some()}))
 }
 
-/// Returns the holder of a session that lasts.
+/// Returns the credential holder of a session token, or `None` if the session is unknown or has ended.
 pub(super) fn holder(api: &Api, token: &str) -> Option<Holder> {
     let session: Weak<Session> = Arc::downgrade(sessions(api).get(&key(token))?);
     let api = api.clone();

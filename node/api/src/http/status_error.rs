@@ -1,7 +1,7 @@
-//! Errors in the format of Kubernetes: a `Status` object with code, reason and details.
+//! API errors as Kubernetes `Status` objects with code, reason and details.
 //!
-//! Every error of the API has this format, so that clients can always tell what happened. The constructors
-//! cover all errors. Their reasons are those of `meta/v1`.
+//! Every error of the API has this format, so that clients can handle all of them uniformly. The reasons are those of
+//! `meta/v1`.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -12,16 +12,16 @@ use serde_json::{Value, json};
 use crate::kubernetes::kinds::Served;
 use crate::ownership::Conflict;
 
-/// An invalid field of a resource, and the reason.
+/// Validation failure of one field of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
-    /// Path of the field in people's notation: `spec.priority`.
+    /// Dotted path of the field, such as `spec.priority`.
     pub field: String,
     /// Description of the problem.
     pub message: String,
 }
 
-/// Name of a resource in messages: `profiles.driftless.dev "store-base"`.
+/// Name of a resource as it appears in error messages: `profiles.driftless.dev "store-base"`.
 #[derive(Debug, Clone, Copy)]
 pub struct Named<'a> {
     /// Plural, as in the URL.
@@ -32,7 +32,7 @@ pub struct Named<'a> {
     pub name: &'a str,
 }
 
-/// An error answer. The refused request changed nothing.
+/// Error response, rendered as a Kubernetes `Status` object. A rejected request has changed nothing.
 #[derive(Debug, Clone)]
 pub struct StatusError {
     code: StatusCode,
@@ -52,91 +52,91 @@ impl StatusError {
         self
     }
 
-    /// The request is invalid.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "BadRequest", message)
     }
 
-    /// The client presented no credential.
+    /// 401: the client presented no credential.
     pub fn unauthorized() -> Self {
         let message = "no client certificate or bearer token of this fleet; use the kubeconfig of the node's data directory";
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
-    /// The client presented a certificate that does not count.
+    /// 401: the client's certificate is revoked, expired or from another fleet.
     pub(crate) fn refused_certificate() -> Self {
         let message = "your certificate was revoked, has expired, or is of another fleet; ask an administrator for a new kubeconfig";
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
-    /// The client presented an invalid token.
+    /// 401: the client presented an invalid token.
     pub fn refused_token(why: &AccessError) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", why.to_string())
     }
 
-    /// The client's certificate or token was valid when the request began, and no longer is.
+    /// 401: the client's credential was revoked or expired while the request was in progress.
     pub fn refused_meanwhile() -> Self {
-        let message = "your access was revoked or has expired since you asked";
+        let message = "your access was revoked or has expired since the request began";
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
-    /// The session of a page is unknown or over.
+    /// 401: the web UI session is unknown or has ended.
     pub(crate) fn session_ended() -> Self {
         let message = "the session has ended, or its link was used already; sign in again";
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
-    /// This node or this caller may not do that.
+    /// 403: the caller or this node may not perform the operation on the resource.
     pub fn forbidden(named: Named<'_>, why: &str) -> Self {
         let name = if named.name.is_empty() { String::new() } else { format!(" {:?}", named.name) };
         let message = format!("{}.{}{name} is forbidden: {why}", named.plural, crate::GROUP);
         Self::new(StatusCode::FORBIDDEN, "Forbidden", message).about(named)
     }
 
-    /// This caller may not use the path.
+    /// 403: the caller may not use the path.
     pub(crate) fn forbidden_path(path: &str, why: &str) -> Self {
         Self::new(StatusCode::FORBIDDEN, "Forbidden", format!("{path:?} is forbidden: {why}"))
     }
 
-    /// This node's key was revoked, so changes made here would have no effect.
+    /// 403: this node's own key was revoked, so writes made here would have no effect.
     pub fn outcast(why: impl Into<String>) -> Self {
         Self::new(StatusCode::FORBIDDEN, "Forbidden", why)
     }
 
-    /// The resource does not exist.
+    /// 404: the resource does not exist.
     pub fn not_found(named: Named<'_>) -> Self {
         let message = format!("{}.{} {:?} not found", named.plural, crate::GROUP, named.name);
         Self::new(StatusCode::NOT_FOUND, "NotFound", message).about(named)
     }
 
-    /// The path does not exist.
+    /// 404: the path does not exist.
     pub fn no_such_path(path: &str) -> Self {
         let message = format!("the server could not find the requested resource ({path})");
         Self::new(StatusCode::NOT_FOUND, "NotFound", message)
     }
 
-    /// The subject of the question does not exist.
+    /// 404 with a custom message, for a missing thing that is not a resource.
     pub fn absent(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "NotFound", message)
     }
 
-    /// The question is valid, but has no computable answer.
+    /// 422: the request is well-formed but cannot be carried out.
     pub fn unprocessable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message)
     }
 
-    /// The path exists, but does not support the method.
+    /// 405: the path exists but does not support the method.
     pub fn method_not_allowed(why: impl Into<String>) -> Self {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", why)
     }
 
-    /// The client creates a resource that exists.
+    /// 409: the resource to create already exists.
     pub fn already_exists(named: Named<'_>) -> Self {
         let message = format!("{}.{} {:?} already exists", named.plural, crate::GROUP, named.name);
         Self::new(StatusCode::CONFLICT, "AlreadyExists", message).about(named)
     }
 
-    /// The resource changed since the client read it.
+    /// 409: the resource has changed since the client read it.
     pub fn conflict(named: Named<'_>) -> Self {
         let message = format!(
             "operation cannot be fulfilled on {}.{} {:?}: the object has been modified; please apply your changes to the latest version and try again",
@@ -147,7 +147,7 @@ impl StatusError {
         Self::new(StatusCode::CONFLICT, "Conflict", message).about(named)
     }
 
-    /// The configuration that a client applies would change fields of other managers.
+    /// 409: a server-side apply would change fields that other field managers own.
     pub(crate) fn apply_conflict(conflicts: &[Conflict]) -> Self {
         let message = match conflicts {
             [one] => format!("Apply failed with 1 conflict: conflict with {}: {}", one.manager, one.field),
@@ -175,7 +175,7 @@ impl StatusError {
         error
     }
 
-    /// The `resourceVersion` is too old, or belongs to another replica or an earlier run.
+    /// 410: the `resourceVersion` is too old, or from another replica or an earlier run of this node.
     pub fn expired(why: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "Expired", why)
     }
@@ -190,7 +190,7 @@ impl StatusError {
         Self::new(StatusCode::CONFLICT, reason, message)
     }
 
-    /// The resource violates its schema.
+    /// 422: the resource violates its schema.
     pub fn invalid(named: Named<'_>, causes: Vec<Cause>) -> Self {
         let said: Vec<String> =
             causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
@@ -211,7 +211,7 @@ impl StatusError {
         error
     }
 
-    /// The parameters of a request are invalid. `kind` is their name in Kubernetes, such as `PatchOptions`.
+    /// 422: the request's options are invalid. `kind` is their Kubernetes type, such as `PatchOptions`.
     pub(crate) fn invalid_options(kind: &str, causes: Vec<Cause>) -> Self {
         let mut error = Self::invalid(Named { plural: kind, kind, name: "" }, causes);
         error.details["group"] = json!("meta.k8s.io");
@@ -221,61 +221,61 @@ impl StatusError {
         error
     }
 
-    /// The change affects more sites than the client allowed.
+    /// 403: the change affects more sites than the limit allows.
     pub fn too_many_sites(message: impl Into<String>) -> Self {
-        // Clients would automatically repeat the request after a conflict.
+        // Not 409, because clients automatically retry after a conflict.
         let mut error = Self::new(StatusCode::FORBIDDEN, "Forbidden", message);
         error.details = json!({"causes": [{"reason": "TooManySites", "field": "maxSites"}]});
         error
     }
 
-    /// The request has more bytes than the named limit.
+    /// 413: the request exceeds the size limit that `limit` describes.
     pub fn too_large(limit: &str) -> Self {
         let message = format!("request is too large: {limit}");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "RequestEntityTooLarge", message)
     }
 
-    /// The node does not read this content type.
+    /// 415: the request's content type is not supported.
     pub fn unsupported_media_type(found: &str, accepted: &str) -> Self {
         let message = format!("content type {found:?} is not supported here; send one of: {accepted}");
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType", message)
     }
 
-    /// The client takes no media type that the Kubernetes API of this node writes.
+    /// 406: the client accepts no media type that the Kubernetes API of this node can produce.
     pub(crate) fn not_acceptable() -> Self {
         let message = "only the following media types are accepted: application/json, application/yaml; a watch \
                        comes as application/json";
         Self::new(StatusCode::NOT_ACCEPTABLE, "NotAcceptable", message)
     }
 
-    /// The request exceeds the named limit for now, and the client may try again.
+    /// 429 with `Retry-After`: the request exceeds the concurrency or capacity limit that `limit` describes.
     pub fn too_many_requests(limit: &str) -> Self {
         let mut error = Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", limit);
         error.retry_after_s = Some(1);
         error
     }
 
-    /// This node cannot answer the request now.
+    /// 503: this node cannot currently serve the request.
     pub fn unavailable(why: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", why)
     }
 
-    /// This node cannot do that yet, and the client may try again.
+    /// 503 with `Retry-After`: this node cannot serve the request yet, but a retry may succeed.
     pub fn not_yet(why: impl Into<String>) -> Self {
         Self { retry_after_s: Some(1), ..Self::unavailable(why) }
     }
 
-    /// This node's disk is full, and it takes no writes.
+    /// 507: this node's disk is full, so it accepts no writes.
     pub fn no_room(why: impl Into<String>) -> Self {
         Self::new(StatusCode::INSUFFICIENT_STORAGE, "ServiceUnavailable", why)
     }
 
-    /// A disk or an invariant failed at this node.
+    /// 500: a storage failure or a violated invariant on this node.
     pub fn internal(what: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", format!("internal error: {what}"))
     }
 
-    /// Adds a text to the message.
+    /// Appends `more` to the message.
     pub(crate) fn with_more(mut self, more: &str) -> Self {
         self.message.push_str(more);
         self
@@ -286,7 +286,7 @@ impl StatusError {
         self.code
     }
 
-    /// Returns the reason, a word of `meta/v1`.
+    /// Returns the `meta/v1` reason, such as `NotFound`.
     pub fn reason(&self) -> &'static str {
         self.reason
     }

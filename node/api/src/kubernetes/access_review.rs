@@ -1,7 +1,7 @@
-//! Kubernetes reviews by which a caller asks for its own rights and name.
+//! Kubernetes self-subject reviews, with which a caller queries its own permissions and identity.
 //!
-//! kubectl sends them for `auth can-i` and `auth whoami`. As for a real request, the route's rule, the
-//! caller's roles and the kinds that this node writes decide. They do not check the content of resources.
+//! kubectl sends them for `auth can-i` and `auth whoami`. As for a real request, the result depends on the route's
+//! rule, the caller's roles and the kinds that this node may write. The content of resources is not checked.
 
 pub(crate) mod protobuf;
 mod rules;
@@ -24,11 +24,11 @@ use crate::operations::bundle::check_keys;
 use crate::operations::check_authority;
 use crate::{Api, Caller, GROUP, Served};
 
-/// Verbs that change nothing.
+/// Read-only verbs.
 const READS: [&str; 3] = ["get", "list", "watch"];
-/// Resources of the core group. The node derives them, so clients only read them.
+/// Resources of the core API group. The node derives them, so they are read-only.
 const CORE: [&str; 2] = ["events", "namespaces"];
-/// Stands for every verb, or for every resource.
+/// Wildcard for any verb or resource.
 const ALL: &str = "*";
 
 #[derive(Debug, Default, Deserialize)]
@@ -103,7 +103,7 @@ pub(crate) async fn rules_review(
     Ok(request::created(review))
 }
 
-/// Reads a review as JSON or protobuf. Versions of kubectl differ in that.
+/// Reads a review from JSON or protobuf, since kubectl versions differ in which they send.
 async fn review(
     headers: &HeaderMap,
     body: Body,
@@ -113,10 +113,10 @@ async fn review(
         protobuf::MEDIA_TYPE => decode(&request::body(body).await?),
         _ => Some(request::json(headers, body).await?).filter(Value::is_object),
     };
-    review.ok_or_else(|| StatusError::bad_request("body is no review of this kind"))
+    review.ok_or_else(|| StatusError::bad_request("body is not a review of this kind"))
 }
 
-/// `POST /apis/authentication.k8s.io/{v1,v1beta1}/selfsubjectreviews`. The request has no content that matters.
+/// `POST /apis/authentication.k8s.io/{v1,v1beta1}/selfsubjectreviews`. The request body is ignored.
 pub(crate) async fn subject_review(Extension(caller): Extension<Caller>, uri: Uri) -> Response {
     let version = if uri.path().contains("/v1beta1/") { "v1beta1" } else { "v1" };
     request::created(json!({
@@ -127,7 +127,7 @@ pub(crate) async fn subject_review(Extension(caller): Extension<Caller>, uri: Ur
     }))
 }
 
-/// Checks that a caller may use a path, for at least one thing that the path can name.
+/// Checks that a caller may use a non-resource URL for at least one of the objects that it can address.
 fn may_ask(
     api: &Api,
     vouched: &Vouched,
@@ -152,7 +152,7 @@ fn may(caller: &Caller, local: &Local, wish: &ResourceAttributes) -> Result<(), 
     let verb = wish.verb.as_str();
     let namespace = Some(wish.namespace.as_str()).filter(|namespace| !namespace.is_empty());
     if wish.resource == ALL {
-        // The role decides. No role lets people write what only nodes write.
+        // Only the role matters here, although no role lets users write the kinds that only nodes write.
         return if READS.contains(&verb) {
             caller.may(Right::Read, namespace)
         } else {
@@ -217,12 +217,13 @@ fn may_core(caller: &Caller, wish: &ResourceAttributes) -> Result<(), String> {
             _ => "the node derives events from what it holds".to_owned(),
         });
     }
-    // A namespace is read by name, and a list of them without one.
+    // A single namespace is addressed by name; without a name, the review is for listing them.
     let namespace = if wish.resource == "namespaces" { &wish.name } else { &wish.namespace };
     caller.may(Right::Read, Some(namespace.as_str()).filter(|namespace| !namespace.is_empty()))
 }
 
-/// Returns documents that stand for all of a kind: one of any site, and one of the node's own.
+/// Returns representative documents of a kind for a review without a name: the local override's name and the plain name
+/// of the node's own site, or of a placeholder site on a hub.
 fn examples(local: &Local, kind: Kind, namespace: &str) -> impl Iterator<Item = Document> {
     let site = local.site.as_ref().map_or("any", |(_, site)| site.as_str());
     [format!("{site}.local"), site.to_owned()]

@@ -1,7 +1,7 @@
-//! `POST /v1/resources` returns many resources by name, as they were written.
+//! `POST /v1/resources`: batch read of resources by name.
 //!
-//! A client that compares ten thousand manifests with the fleet reads only these resources. The answer has no
-//! computed status, such as that of a site.
+//! It lets a client compare thousands of manifests with the fleet without listing everything. The response omits
+//! computed statuses, such as those of sites.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -23,7 +23,7 @@ use crate::http::status_error::StatusError;
 use crate::write::warnings;
 use crate::{Api, Caller};
 
-/// Maximum number of resources in one question.
+/// Maximum number of resources per request.
 const NAMED_MAX: usize = 1_024;
 /// Maximum number of warnings in one response. Proxies limit the size of headers.
 const WARNINGS_MAX: usize = 10;
@@ -41,7 +41,7 @@ struct Name {
     name: String,
 }
 
-/// Answers with the resources in the order of the question. A missing one is null.
+/// Returns the requested resources in request order, with null for each missing one.
 pub(crate) async fn named_ones(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -60,7 +60,7 @@ pub(crate) async fn named_ones(
     for Name { kind, namespace, name } in question.resources {
         let kind: Kind = kind.parse().map_err(|error| refused(&error))?;
         let namespace = if kind.is_fleet_wide() { "" } else { &namespace };
-        // An invalid name belongs to no resource.
+        // No resource can have an invalid name.
         documents.push(Document::new(kind, namespace, &name).ok());
     }
     let named_well: Vec<Document> = documents.iter().flatten().cloned().collect();
@@ -72,7 +72,7 @@ pub(crate) async fn named_ones(
         feed.catch_up(&api, Need::Documents).await?;
         feeds.insert(kind, feed);
     }
-    // A client would take a damaged resource for a missing one, and plan to create it.
+    // A client would mistake a damaged resource for a missing one, and plan to create it.
     let damaged = api.damaged().all();
     if named_well.iter().any(|document| damaged.contains(document)) {
         api.refuse_damaged(
@@ -80,7 +80,8 @@ pub(crate) async fn named_ones(
         )
         .await?;
     }
-    // A client that finds its manifest unchanged sends no write, and would take that for what the sites run.
+    // Warn about provisional events: a client that finds its manifest unchanged sends no write, and would assume that
+    // sites already run it.
     let provisional = api.read_briefly(move |held| {
         let found =
             named_well.iter().filter_map(|document| warnings::of_provisional(held, document).transpose());

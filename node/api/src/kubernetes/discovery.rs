@@ -1,8 +1,8 @@
-//! Discovery: the objects that clients read before all others.
+//! Kubernetes API discovery, which clients read before anything else.
 //!
-//! A client may ask for everything at once, as kubectl does since 1.26, or for one list after the other. The core
-//! group holds namespaces and events, which a node derives from its documents. Clients that list them first do
-//! not fail.
+//! It supports both aggregated discovery (kubectl 1.26 and later) and the legacy per-group lists. The core group
+//! contains only namespaces and events, which the node derives from its documents so that clients that list them do not
+//! fail.
 
 use axum::Json;
 use axum::http::{HeaderMap, header};
@@ -13,7 +13,7 @@ use super::kinds::{SERVED, Served};
 use crate::http::status_error::StatusError;
 use crate::{GROUP, GROUP_VERSION};
 
-/// Group of the objects that list everything at once.
+/// API group of aggregated discovery.
 const AGGREGATED: &str = "apidiscovery.k8s.io";
 
 /// `GET /api`.
@@ -47,7 +47,8 @@ pub(crate) fn core_resources() -> Value {
     })
 }
 
-/// Answers requests for secrets and config maps, where Helm and other clients keep a state of their own.
+/// Rejects requests for Secrets and ConfigMaps, in which Helm and other clients try to keep their state, with an
+/// explanation.
 pub(crate) async fn no_store() -> StatusError {
     StatusError::method_not_allowed(
         "nodes keep no secrets and config maps. Helm stores releases there: use `helm template` and apply its \
@@ -63,7 +64,7 @@ pub(crate) async fn groups(headers: HeaderMap) -> Response {
     Json(json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": [group_fields()]})).into_response()
 }
 
-/// Returns the version in which the client wants all resources at once, or `None` if it wants plain JSON.
+/// Returns the version of aggregated discovery that the client accepts, or `None` if it wants legacy discovery.
 fn aggregated_version(headers: &HeaderMap) -> Option<&'static str> {
     let accept = headers.get(header::ACCEPT)?.to_str().ok()?;
     for alternative in accept.split(',') {
@@ -126,12 +127,12 @@ pub(crate) fn resources() -> Value {
     })
 }
 
-/// The Git commit that `GET /version` reports. The program sets it at its start, so that a new commit does not rebuild
-/// this crate.
+/// Git commit that `GET /version` reports. The binary sets it at startup, so that a new commit does not rebuild this
+/// crate.
 pub static COMMIT: std::sync::OnceLock<&str> = std::sync::OnceLock::new();
 
-/// `GET /version`. kubectl compares `major` and `minor` with its own version, and warns beyond one step. So
-/// these name the Kubernetes API that the node follows. `gitVersion` is the version of Driftless.
+/// `GET /version`. `major` and `minor` are the Kubernetes API version that the node implements, because kubectl warns
+/// about a skew of more than one minor version. The build metadata of `gitVersion` is the Driftless version.
 pub(crate) fn version() -> Value {
     json!({
         "major": "1",

@@ -1,7 +1,7 @@
-//! Events of Kubernetes, read only: what happened to resources, for `kubectl describe` and `kubectl get events`.
+//! Read-only Kubernetes `Event` objects, for `kubectl describe` and `kubectl get events`.
 //!
-//! No node stores them. The node that answers derives them from the resources that it holds: who made the changes
-//! that still count, which values conflict, and which sites fail. `GET /v1/history` has every change.
+//! They are not stored. The serving node derives them from its resources: who made the changes that are still in
+//! effect, which values conflict, and which sites fail. For every change, use `GET /v1/history`.
 
 mod derived;
 
@@ -31,16 +31,17 @@ use crate::http::server::Stop;
 use crate::http::status_error::{Named, StatusError};
 use crate::{Api, Caller};
 
-/// Maximum number of events in one answer. The newest ones count.
+/// Maximum number of events per response. The newest are kept.
 const EVENTS_MAX: usize = 500;
-/// Maximum number of resources that a list covers: those that changed last, and as many with conflicts.
+/// Maximum number of most recently changed resources that a list covers. Up to as many with conflicts are added.
 const RESOURCES_MAX: usize = 250;
-/// Maximum duration of a watch; clients connect again.
+/// Maximum duration of a watch, after which clients reconnect.
 const WATCH_MAX: Duration = Duration::from_secs(3_600);
-/// Minimum time between two looks of a watch.
+/// Minimum interval at which a watch recomputes its events.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Kinds that a list without the name of a resource covers. Nodes write the others all day.
+/// Kinds that a list covers unless it selects one resource. The other kinds are status reports that nodes write
+/// continuously.
 const KINDS: [Kind; 9] = [
     Kind::Hub,
     Kind::Revocation,
@@ -53,7 +54,7 @@ const KINDS: [Kind; 9] = [
     Kind::ContentQuota,
 ];
 
-/// Fields by which Kubernetes selects events.
+/// Field selectors that Kubernetes supports for events, each with its JSON pointer.
 const FIELDS: &[(&str, &str)] = &[
     ("involvedObject.kind", KIND),
     ("involvedObject.namespace", "/involvedObject/namespace"),
@@ -134,7 +135,7 @@ async fn answer(
     Ok(api.warn_of_damage(&selection.caller, selection.namespace.as_deref(), None, list))
 }
 
-/// The events that a client asks for.
+/// Caller, namespace and selectors of a request for events.
 struct Selection {
     caller: Caller,
     namespace: Option<String>,
@@ -154,7 +155,7 @@ impl Selection {
         })
     }
 
-    /// Returns the newest events, oldest first, and a position whose changes they include.
+    /// Returns the newest matching events, oldest first, and the log position that they reflect.
     async fn events(&self, api: &Api) -> Result<(u64, Vec<Value>), StatusError> {
         let (position, documents) = self.documents(api).await?;
         let source = Source { node: api.local().node.clone(), version: api.versions().format(position) };
@@ -185,7 +186,8 @@ impl Selection {
         Ok((position, events))
     }
 
-    /// Returns the named resource, or those that changed last and those with conflicts.
+    /// Returns the resource that the field selector names, or else the most recently changed resources and those with
+    /// conflicts.
     async fn documents(&self, api: &Api) -> Result<(u64, Vec<Document>), StatusError> {
         let named = self.named();
         let namespace = self.namespace.clone();
@@ -209,7 +211,8 @@ impl Selection {
         Ok((position, documents.into_iter().filter(may_read).collect()))
     }
 
-    /// Returns the resource that the selector names, if it names one. An inner `None` means that there is none.
+    /// Returns the single resource that the field selector names: `None` if it names none, and `Some(None)` if no such
+    /// resource can exist in this namespace.
     fn named(&self) -> Option<Option<Document>> {
         let (kind, name) = (self.fields.fixed(KIND)?, self.fields.fixed(NAME)?);
         let of_selector = self.fields.fixed("/involvedObject/namespace");
@@ -219,7 +222,7 @@ impl Selection {
         Some(document.filter(|_| is_here))
     }
 
-    /// Returns an event for each site that does not run what it should.
+    /// Returns events for sites that have failed, are unhealthy or have drift.
     async fn failures(
         &self,
         api: &Api,
@@ -292,12 +295,12 @@ fn text(event: &Value, pointer: &str) -> String {
     event.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
-/// A watch of events. It looks again after a change of the replica, and announces what is new.
+/// Watch on Kubernetes events, which recomputes them after the replica changes and sends the new ones.
 struct Watcher {
     api: Api,
     selection: Selection,
     changed: signal::Receiver<u64>,
-    /// Names of the events that the client knows.
+    /// Names of the events that the client already has.
     known: BTreeSet<String>,
     lines: VecDeque<Bytes>,
     as_table: bool,
@@ -344,8 +347,8 @@ async fn watch(
     Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
 }
 
-/// Returns kind and name of the resources that changed after a version, or `None` if the client names none and
-/// knows no events yet.
+/// Returns the kind and name of each resource that changed after `version`, or `None` if the client gave no version and
+/// so needs all events.
 async fn changed_since(api: &Api, version: &str) -> Result<Option<BTreeSet<(String, String)>>, StatusError> {
     let Some(since) = api.versions().parse(version)? else { return Ok(None) };
     let changed = api.read(move |held| {

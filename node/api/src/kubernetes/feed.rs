@@ -1,11 +1,12 @@
-//! Change feeds: what lists, reads and watches of a kind show.
+//! Per-kind change feeds: the watch cache behind lists, gets and watches.
 //!
-//! A node renders an object once when something changed that the object depends on. If clients see a difference, the
-//! change gets the next number of a counter. This number is the `resourceVersion`, so a watch can continue from each
-//! version that a client has seen.
+//! An object is re-rendered only when something that it depends on changes. If the result differs for clients, the
+//! change gets the next number from a node-wide counter. That number is the `resourceVersion`, so a watch can resume
+//! from any version that a client has seen.
 //!
-//! A feed starts when a client first asks for its kind. It has no task of its own: readers bring it up to date, and
-//! share the work. A read of one object updates only that one. [`changes`] holds the rules, and [`source`] reads the replica.
+//! A feed is created when a client first requests its kind. It has no background task: readers update it on demand and
+//! share the work, and a get updates only the requested object. [`changes`] contains the state machine, and [`source`]
+//! reads the replica.
 
 pub(crate) mod changes;
 pub(crate) mod object;
@@ -35,67 +36,67 @@ use crate::fleet::statuses::{Statuses, is_computed};
 use crate::http::status_error::StatusError;
 use crate::threads::to_the_end;
 
-/// The feeds of a node, and the versions that they give.
+/// A node's change feeds, and the resource version counter that they share.
 pub(crate) struct Feeds {
     versions: Versions,
     numbers: Numbers,
     started: Mutex<BTreeMap<Subject, Arc<Feed>>>,
 }
 
-/// The feed of one kind.
+/// Watch cache of one kind.
 pub(crate) struct Feed {
     subject: Subject,
     changes: RwLock<Changes>,
-    /// Readers take turns at bringing the feed up to date.
+    /// Update state, locked so that only one reader at a time updates the feed.
     source: Turn<Source>,
     reached: Mutex<Reached>,
-    /// The value of [`Api::count_repairs`] up to which the feed shows repaired documents.
+    /// Value of [`Api::count_repairs`] when the feed was last updated.
     repairs: AtomicU64,
     /// Wakes watches after an update with changes.
     news: signal::Sender<u64>,
-    /// Whether a client has asked to watch it.
+    /// Whether any client has started a watch on this feed.
     pub(super) is_watched: AtomicBool,
 }
 
-/// How far a feed is.
+/// How up to date a feed is.
 #[derive(Debug, Clone, Copy, Default)]
 struct Reached {
-    /// Log position up to which the feed shows the documents; `None` before the first update.
+    /// Log position up to which the feed reflects documents; `None` before the first update.
     documents: Option<u64>,
-    /// Log position up to which the feed shows the computed statuses.
+    /// Log position up to which the feed reflects computed statuses.
     statuses: Option<u64>,
-    /// Time from which statuses may be outdated though nothing was written; `None` for kinds without any.
+    /// Time at which statuses must be refreshed even without a write; `None` for kinds without a computed status.
     next_look: Option<Instant>,
 }
 
-/// What a reader of a feed has to see.
+/// Consistency that a reader requires from a feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// All durable documents, each with the status that it had when the feed took it, or a later one.
+    /// All durable documents, each with a status at least as new as the document.
     Written,
     /// All durable documents. Computed statuses are at most a second old.
     Documents,
     /// All durable documents, and the statuses that follow from them. Presence is at most a second old.
     Statuses,
-    /// The same, and the present presence of one site.
+    /// Like `Statuses`, plus the current presence of this site.
     Site(Document),
 }
 
 impl Feeds {
-    /// Makes the feeds of a node whose log has these versions.
+    /// Creates the feeds of a node, with a version tag distinct from that of `log`.
     pub(crate) fn new(log: Versions) -> Self {
-        // The standard library draws its hash keys from the system's random source. Each start of a node gives other
-        // versions, because it counts from the beginning.
+        // `RandomState` is seeded by the OS, so each run of the node gets a different tag. That is needed because the
+        // counter restarts at zero.
         let versions = Versions::other_than(log, RandomState::new().hash_one(()));
         Self { versions, numbers: Numbers::default(), started: Mutex::default() }
     }
 
-    /// Returns the versions of all feeds.
+    /// Returns the resource version format shared by all feeds.
     pub(crate) fn versions(&self) -> Versions {
         self.versions
     }
 
-    /// Returns the log position from which a client misses nothing that followed this number.
+    /// Returns a log position from which a client misses no change that followed feed version `number`.
     pub(crate) fn position_of(&self, number: u64) -> Option<u64> {
         let started: Vec<Arc<Feed>> = self.lock().values().cloned().collect();
         started.iter().filter_map(|feed| feed.changes().position_of(number)).min()
@@ -107,18 +108,18 @@ impl Feeds {
 }
 
 impl Api {
-    /// Returns the feed of a kind.
+    /// Returns the feed of a kind, creating it on first use.
     pub(crate) fn feed(&self, subject: Subject) -> Arc<Feed> {
         let feeds = self.feeds();
         let start = || Arc::new(Feed::new(subject, &feeds.numbers, *self.backend().positions().borrow()));
         Arc::clone(feeds.lock().entry(subject).or_insert_with(start))
     }
 
-    /// Returns the log position of the state that a client read, from the `resourceVersion` that it sends as a
-    /// precondition. An empty text is no precondition.
+    /// Converts a `resourceVersion` precondition to the log position of the document state that the client read. An
+    /// empty string means no precondition.
     ///
-    /// If the document has changed since, the result is 0, which is no position of a document. A change of the
-    /// computed status alone does not count.
+    /// If the document has changed since, the result is 0, which matches no document. A change to only the computed
+    /// status does not count.
     pub(crate) fn position_read(
         &self,
         document: &Document,
@@ -130,14 +131,14 @@ impl Api {
                 let feed = self.feed(Subject::Documents(document.kind()));
                 Ok(Some(feed.changes().read_at(&Name::of(document), number).unwrap_or_default()))
             }
-            // History and the past name positions of the log.
+            // Versions from history and time-travel reads are log positions.
             Err(error) if error.reason() == "Expired" => self.versions().parse(version),
             other => other,
         }
     }
 }
 
-/// A resource after a write, as clients see it.
+/// Rendered resource for the response to a write.
 pub(crate) struct AfterWrite {
     /// The resource as JSON.
     pub(crate) text: String,
@@ -145,12 +146,14 @@ pub(crate) struct AfterWrite {
     pub(crate) status: Option<Arc<str>>,
 }
 
-/// Returns a resource after a write of this node, as clients see it now.
+/// Renders a resource after a write on this node, as clients now see it.
 ///
-/// Another write may have followed. A dry run shows what the write would make, with the version that it leaves.
+/// The result may include a later write. For a dry run it shows what the write would produce, with the unchanged
+/// current version.
 pub(crate) async fn after_write(api: &Api, view: &View, is_dry_run: bool) -> Result<AfterWrite, StatusError> {
     let feed = api.feed(Subject::Documents(view.document.kind()));
-    // The feed computes a status together with a new state. A write that changed nothing has none.
+    // The feed computes a status along with each new state. A no-op write has no new state, so its status may need
+    // refreshing.
     let is_news = feed.reached().documents < Some(view.version);
     feed.catch_up(api, if is_news { Need::Written } else { Need::Documents }).await?;
     let versions = api.feeds().versions();
@@ -160,7 +163,7 @@ pub(crate) async fn after_write(api: &Api, view: &View, is_dry_run: bool) -> Res
         object.write_to(&mut text, &feed.opening(), versions);
         return Ok(AfterWrite { text, status: object.state.status.clone() });
     }
-    // A resource that the write has deleted was last seen at the newest version.
+    // A resource that the write deleted gets the feed's newest version.
     let gone = Some(feed.changes().last()).filter(|_| !is_dry_run);
     let version = object.map(|object| object.number).or(gone).map(|number| versions.format(number));
     let mut resource = as_it_was(api, view);
@@ -195,7 +198,7 @@ impl Feed {
         self.subject
     }
 
-    /// Returns the objects and their last changes, as of the last update.
+    /// Returns the objects and their recent changes, as of the last update.
     pub(crate) fn changes(&self) -> RwLockReadGuard<'_, Changes> {
         self.changes.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -204,19 +207,20 @@ impl Feed {
         self.changes.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a wake-up for each update with changes.
+    /// Subscribes to notifications of updates that changed the feed.
     pub(crate) fn news(&self) -> signal::Receiver<u64> {
         self.news.subscribe()
     }
 
-    /// Returns the text before the version of each object.
+    /// Returns the JSON prefix of every object, up to the value of its `resourceVersion`.
     pub(crate) fn opening(&self) -> String {
         opening(self.subject.api_version(), self.subject.name())
     }
 
-    /// Brings the feed up to date. Returns when a watch should ask again though nothing was written.
+    /// Updates the feed to the consistency that `need` requires. Returns the time at which a watch should call this
+    /// again even if nothing is written.
     ///
-    /// Costs what changed. Concurrent readers wait for one update, and share its result.
+    /// The cost is proportional to what changed. Concurrent readers wait for a single update and share its result.
     pub(crate) async fn catch_up(
         self: &Arc<Self>,
         api: &Api,
@@ -235,7 +239,7 @@ impl Feed {
         let (feed, api) = (Arc::clone(self), api.clone());
         let update = async move {
             let mut turn = feed.source.lock().await;
-            // After a failure or a repair, the next reader compares all objects.
+            // After a failure or a repair, the state is reset, so the next update compares all objects.
             let mut source = std::mem::take(&mut *turn);
             if feed.repairs.load(Ordering::Acquire) < repairs {
                 source = Source::default();
@@ -250,7 +254,8 @@ impl Feed {
         to_the_end(update.instrument(trace_span!("answer"))).await?
     }
 
-    /// Brings one object up to date as [`Need::Statuses`] would, and returns it. Costs that object, whatever else changed.
+    /// Updates a single object as [`ReadConsistency::Statuses`] would, and returns it. The cost normally does not
+    /// depend on other pending changes.
     pub(crate) async fn one(
         self: &Arc<Self>,
         api: &Api,
@@ -275,7 +280,7 @@ impl Feed {
                 None if shown.is_none() => return Ok(None),
                 None => {}
                 Some((Ok(Some(view)), position)) => newer = Some((view, position)),
-                // A deletion or a damaged document takes the usual way.
+                // A deleted or damaged document needs a full update.
                 Some(_) => return self.catch_up(api, Need::Statuses).await.map(|_| object()),
             }
         }
@@ -306,22 +311,22 @@ impl Feed {
     }
 }
 
-/// Returns the answer for a version whose changes a feed has dropped.
+/// Returns the 410 error for a version whose subsequent changes the feed no longer retains.
 pub(crate) fn expired(_: Expired) -> StatusError {
     StatusError::expired("the resourceVersion is too old; list again")
 }
 
 impl Object {
-    /// Returns the metadata that selectors read, at its place in the resource.
+    /// Returns the resource reduced to the metadata that selectors read.
     pub(crate) fn selectable(&self) -> &Value {
         &self.state.written.selectable
     }
 
-    /// Returns the resource, as it was at this version.
+    /// Returns the resource in this state, with `version` as its `resourceVersion`.
     pub(crate) fn to_json(&self, feed: &Feed, version: &str) -> Value {
         let mut text = String::new();
         self.state.write_to(&mut text, &feed.opening(), version);
-        serde_json::from_str(&text).expect("a feed holds JSON")
+        serde_json::from_str(&text).expect("a feed stores valid JSON")
     }
 
     /// Returns the resource without a computed status, with its own version.
@@ -333,7 +338,7 @@ impl Object {
         resource
     }
 
-    /// Adds the JSON of the object to `out`, with its own version.
+    /// Appends the object's JSON to `out`, with its own `resourceVersion`.
     pub(crate) fn write_to(&self, out: &mut String, opening: &str, versions: Versions) {
         self.state.write_to(out, opening, &versions.format(self.number));
     }

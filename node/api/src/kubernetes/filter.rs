@@ -1,4 +1,4 @@
-//! Selection of resources for lists and watches, and their form without a status.
+//! Filters resources for lists and watches, and renders them without a computed status.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::View;
@@ -14,7 +14,7 @@ use crate::http::status_error::StatusError;
 use crate::metadata;
 use crate::{Api, Caller, GROUP_VERSION, Served};
 
-/// The objects that a list or a watch covers.
+/// Filter of a list or watch: kind, namespace, selectors and the caller's read permissions.
 #[derive(Debug, Clone)]
 pub(crate) struct Filter {
     subject: Subject,
@@ -26,7 +26,8 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    /// Makes a filter for the resources that a caller may read. Reading all namespaces takes a role for all.
+    /// Creates a filter for the resources that a caller may read. Listing across all namespaces requires a fleet-wide
+    /// role.
     pub(super) fn new(
         api: &Api,
         caller: Caller,
@@ -48,7 +49,7 @@ impl Filter {
         })
     }
 
-    /// Makes a filter for namespaces. The caller may read all of them.
+    /// Creates a filter for listing namespaces, without checking the caller's permissions.
     pub(super) fn of_namespaces(api: &Api, caller: Caller, query: &ListQuery) -> Result<Self, StatusError> {
         let refused = |error: super::selector::SelectorError| StatusError::bad_request(error.to_string());
         Ok(Self {
@@ -78,7 +79,7 @@ impl Filter {
             && self.may_read(document.namespace(), document.name())
     }
 
-    /// Returns whether the caller may read a document. Only callers of a site may read a part of a namespace.
+    /// Returns whether the caller may read a document. Only site credentials are restricted to part of a namespace.
     fn may_read(&self, namespace: &str, name: &str) -> bool {
         let (Subject::Documents(kind), Some(_)) = (self.subject, &self.caller.site) else { return true };
         let document = Document::new(kind, namespace, name);
@@ -92,9 +93,10 @@ impl Filter {
         Document::new(Kind::Site, namespace, self.fields.name()?).ok()
     }
 
-    /// Returns up to `limit` documents that follow a namespace and a name, and that the filter may cover. It reads none of them.
+    /// Returns the names of up to `limit` candidate documents that sort after `after`, without reading the documents.
     ///
-    /// With `by_labels` it asks the index of labels, which costs all documents with the rarest label.
+    /// With `by_labels` it uses the label index, whose cost is proportional to the number of documents with the rarest
+    /// label.
     pub(super) fn names_after(
         &self,
         held: &Held,
@@ -122,8 +124,7 @@ impl Filter {
     }
 }
 
-/// Renders a resource as it was written, now or in the past. It has no status that a node computes of the
-/// present.
+/// Renders a current or past resource as stored, without a computed status.
 pub(crate) fn as_it_was(api: &Api, view: &View) -> Value {
     let mut resource = metadata::shown(&view.resource);
     resource["metadata"]["resourceVersion"] = json!(api.versions().format(view.version));
@@ -131,7 +132,7 @@ pub(crate) fn as_it_was(api: &Api, view: &View) -> Value {
     resource
 }
 
-/// Returns the path of a resource, with a hash of the content that is shown.
+/// Returns a resource's `selfLink`: its path, with a hash of its content as the fragment.
 pub(super) fn self_link(view: &View) -> String {
     let document = &view.document;
     let plural = Served::by_kind(view.document.kind()).plural;

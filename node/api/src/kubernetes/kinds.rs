@@ -4,10 +4,10 @@ use driftless_core::name::Kind;
 
 use crate::GROUP_VERSION;
 
-/// What lists and watches are about.
+/// Resource type of a list or watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    /// Namespaces, which are no documents.
+    /// Namespaces, which are derived rather than stored as documents.
     Namespaces,
     /// Documents of a kind.
     Documents(Kind),
@@ -31,7 +31,7 @@ impl Subject {
     }
 }
 
-/// A kind and its names in the API.
+/// A kind that the API serves, with its names and discovery attributes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Served {
     /// The kind.
@@ -44,7 +44,7 @@ pub struct Served {
     pub short: &'static [&'static str],
     /// Whether `get all` shows it.
     pub in_all: bool,
-    /// Whether clients write it. They can only read kinds that daemons write.
+    /// Whether clients may write it. Kinds that daemons write are read-only.
     pub writable: bool,
     /// Description in one sentence, for `explain`.
     pub about: &'static str,
@@ -79,13 +79,13 @@ impl Served {
         SERVED.iter().find(|served| served.plural == plural)
     }
 
-    /// Returns how a kind is called and used. [`Kind::Entry`] has a name, and no URL leads to it.
+    /// Returns the API description of a kind. [`Kind::Entry`] has one too, although no URL serves it.
     pub fn by_kind(kind: Kind) -> &'static Self {
         SERVED.iter().find(|served| served.kind == kind).unwrap_or(&ENTRY)
     }
 }
 
-/// Entries occur in histories, conflicts and errors.
+/// Names of the `Entry` kind, which is not served but appears in histories, conflicts and errors.
 const ENTRY: Served = Served {
     kind: Kind::Entry,
     plural: "entries",

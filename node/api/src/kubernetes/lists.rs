@@ -1,4 +1,4 @@
-//! Lists of a feed's objects, in pages, as JSON or as a table.
+//! Paginated lists of a feed's objects, as JSON or as a `Table`.
 
 pub(super) mod large;
 
@@ -24,14 +24,15 @@ use crate::http::request::{ListQuery, is_true};
 use crate::http::status_error::{Cause, Named, StatusError};
 use crate::threads::blocking;
 
-/// Size from which a part of an answer is sent, in bytes.
+/// Buffer size at which a chunk of a streamed response is sent, in bytes.
 pub(super) const PART_BYTES: usize = 64 << 10;
 
-/// Answers with the present objects that a filter selects.
+/// Lists the current objects that a filter selects.
 ///
-/// With a `limit`, the answer has a `continue` token for the rest. It holds the version of the first page, and the
-/// last name of this one. Each page shows the present. Changes in between follow in a watch from that version. So
-/// another node can answer the next page, but a watch there begins with a new list.
+/// With a `limit`, the response has a `continue` token that contains the version of the first page and the last name on
+/// this one. Pages are not a consistent snapshot: each shows the current state, and a watch from the first page's
+/// version delivers the changes in between. Another node can therefore serve the next page, but a watch there must
+/// relist.
 pub(super) async fn list(
     api: &Api,
     feed: Arc<Feed>,
@@ -40,11 +41,11 @@ pub(super) async fn list(
     wants_table: bool,
 ) -> Result<Response, StatusError> {
     let versions = api.feeds().versions();
-    // The present state satisfies every version of this feed, unless the client wants exactly that one.
+    // The current state satisfies any version of this feed, unless the client requests an exact match.
     let wanted = versions.parse(&query.resource_version)?;
     let exactly = wanted.filter(|_| query.resource_version_match == "Exact");
     let from = Continued::parse(&query.continued)?;
-    // As in Kubernetes, a client that takes any version gets one page. Informers begin in this way.
+    // As in Kubernetes, `resourceVersion=0` ignores the limit and returns a single page. Informers start this way.
     let is_any = query.resource_version == "0" && from.is_none();
     let limit = query.limit.filter(|limit| *limit > 0 && !is_any);
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
@@ -85,7 +86,7 @@ pub(super) async fn list(
     }
     let rows = query.rows();
     let api = api.clone();
-    // The cells of thousands of rows take milliseconds, which must not delay other requests.
+    // Rendering thousands of rows takes milliseconds, so it runs on a blocking thread to avoid delaying other requests.
     let table = blocking(move || {
         let resource = |object: &Arc<Object>| object.to_json(&feed, &versions.format(object.number));
         let resources = objects.iter().map(resource).collect();
@@ -94,7 +95,7 @@ pub(super) async fn list(
     Ok(Json(table.await?).into_response())
 }
 
-/// Refuses parameters of lists and watches that do not go together, as Kubernetes does.
+/// Rejects incompatible combinations of list and watch parameters, as Kubernetes does.
 pub(super) fn check_options(query: &ListQuery) -> Result<(), StatusError> {
     const MATCH: &str = "resourceVersionMatch";
     let version = query.resource_version.as_str();
@@ -127,7 +128,7 @@ pub(super) fn check_options(query: &ListQuery) -> Result<(), StatusError> {
     Ok(())
 }
 
-/// Answers with one object.
+/// Renders a response with one object.
 pub(super) fn one(api: &Api, feed: &Feed, object: &Object, query: &ListQuery, wants_table: bool) -> Response {
     let version = api.feeds().versions().format(object.number);
     if wants_table {
@@ -140,9 +141,10 @@ pub(super) fn one(api: &Api, feed: &Feed, object: &Object, query: &ListQuery, wa
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-/// Returns what a client has to see that reads one site, or several for `None`.
+/// Returns the consistency required for reading one site, or several for `None`.
 ///
-/// A client may read one site until its condition `Synced` is true. So the answer includes everything durable.
+/// A client may poll one site until its `Synced` condition is true, so that site's presence must reflect all durable
+/// events.
 pub(super) async fn need(api: &Api, site: Option<Document>) -> Need {
     let Some(site) = site else { return Need::Statuses };
     api.backend().look_again().await;
@@ -164,7 +166,7 @@ pub(super) fn shown_as_table(
     table(subject, &resources, metadata, rows, api.now_ms())
 }
 
-/// Answers with a JSON list, in parts. So the node never holds all of a long list as text.
+/// Streams a JSON list in chunks, so that a long list is never fully serialised in memory.
 fn json_list(feed: &Feed, versions: Versions, metadata: &Value, objects: Vec<Arc<Object>>) -> Response {
     let opening = feed.opening();
     let mut text = list_opening(feed, metadata);
@@ -197,7 +199,7 @@ fn list_opening(feed: &Feed, metadata: &Value) -> String {
     format!(r#"{{"kind":"{kind}List","apiVersion":"{api_version}","metadata":{metadata},"items":["#)
 }
 
-/// Start of the next page of a list.
+/// Decoded `continue` token: where the next page of a list starts.
 struct Continued {
     /// Version of the first page.
     version: String,
@@ -205,7 +207,7 @@ struct Continued {
 }
 
 impl Continued {
-    /// Parses a token, also one of another node. An empty text is no token.
+    /// Parses a token, which may come from another node. Returns `None` for an empty string.
     fn parse(token: &str) -> Result<Option<Self>, StatusError> {
         if token.is_empty() {
             return Ok(None);

@@ -1,6 +1,6 @@
-//! Namespaces, read only: the node's own, and all that contain documents.
+//! Read-only namespaces: the node's own, and all that contain documents.
 //!
-//! Namespaces are not documents. The node lists them so that clients that read them first do not fail.
+//! Namespaces are not stored as documents. The node derives them so that clients that list them first do not fail.
 
 use axum::Json;
 use axum::extract::{Extension, Path, State};
@@ -67,7 +67,7 @@ pub(crate) async fn read(
     Ok(Json(found).into_response())
 }
 
-/// Answers every other method. People who know Kubernetes create a namespace first.
+/// Rejects writes to namespaces with an explanation, because Kubernetes users tend to create a namespace first.
 pub(crate) async fn not_written() -> StatusError {
     StatusError::method_not_allowed(
         "clients cannot create or delete a namespace: it exists while it holds a resource. Create or delete \

@@ -18,10 +18,11 @@ use serde_json::{Map, Value, json};
 use super::kinds::{SERVED, Served};
 use crate::GROUP;
 
-/// The content type that Kubernetes returns. Go cannot parse the one of the request, which has an "@".
+/// Content type of the protobuf response, as Kubernetes returns it. Go cannot parse the type in the request, which
+/// contains an "@".
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Name of the schema of refusals and deletions, which clients of Kubernetes know.
+/// Schema name of the Kubernetes `Status` type, which errors and deletions return.
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 
 /// `GET /openapi/v2`.
@@ -124,7 +125,7 @@ fn schema(served: &Served) -> Value {
     schema
 }
 
-/// Describes fields of an object that may have others.
+/// Builds the schema of an object that has `fields` and also allows unknown ones.
 fn open(fields: &[Field], about: &str) -> Value {
     let mut schema = fields_schema(fields);
     schema["description"] = json!(about);

@@ -1,8 +1,8 @@
-//! `resourceVersion`: a number that only one node knows, with a tag that names who counted.
+//! `resourceVersion` encoding: a node-local number plus a random tag that identifies the counter.
 //!
-//! Feeds count changes, and history shows positions in this replica's log. Another node counts in another order.
-//! The tag consists of random bits. It lets a node refuse a version of another node, or of its own earlier run. So
-//! a client that fails over lists again, and misses no changes.
+//! Feeds number their changes, and history uses positions in this replica's log; both differ from node to node. The tag
+//! lets a node reject a version from another node or from its own earlier run, so a client that fails over relists
+//! instead of missing changes.
 
 use std::collections::BTreeMap;
 
@@ -10,30 +10,30 @@ use serde_json::Value;
 
 use crate::http::status_error::StatusError;
 
-/// Number of bits for the number. No log holds 2^40 events.
+/// Number of bits for the counter. No log reaches 2^40 events.
 const POSITION_BITS: u32 = 40;
 const POSITION_MAX: u64 = (1 << POSITION_BITS) - 1;
 
-/// Number of digits in the hash of a content.
+/// Number of hex digits in a content hash.
 const CONTENT_DIGITS: usize = 16;
 
-/// Formats and parses the versions of one log, or of the feeds of one run.
+/// Formats and parses the resource versions of one log, or of the feeds of one run of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Versions {
     tag: u64,
 }
 
 impl Versions {
-    /// Makes the versions of the log with these random bits.
+    /// Creates the codec for the log with the random tag `log_tag`.
     pub(crate) fn new(log_tag: u64) -> Self {
-        // A tag of 23 bits keeps the number positive in 64 signed bits. It is never zero, so that no version
-        // is small.
+        // A 23-bit tag keeps versions positive as signed 64-bit integers. It is never zero, so that no version is a
+        // small number.
         Self { tag: (log_tag & 0x7f_ffff).max(1) }
     }
 
-    /// Makes versions from random bits that are never taken for those of `other`.
+    /// Creates a codec from `random` whose tag is guaranteed to differ from that of `other`.
     pub(crate) fn other_than(other: Self, random: u64) -> Self {
-        // Both numbers differ in a bit that no tag hides.
+        // Flipping bit 1 always changes the tag, even after masking and clamping.
         Some(Self::new(random)).filter(|versions| *versions != other).unwrap_or_else(|| Self::new(random ^ 2))
     }
 
@@ -43,13 +43,14 @@ impl Versions {
         (self.tag << POSITION_BITS | position).to_string()
     }
 
-    /// Returns the position of a version. An empty text and `0` mean "any", which is `None`.
+    /// Returns the position in a version, or `None` for "any" (an empty string or `0`). Fails with 410 if the tag
+    /// differs.
     pub(crate) fn parse(&self, text: &str) -> Result<Option<u64>, StatusError> {
         if text.is_empty() || text == "0" {
             return Ok(None);
         }
         let number: u64 = text.parse().map_err(|_| {
-            StatusError::bad_request(format!("resourceVersion {:?} is no number", clip(text)))
+            StatusError::bad_request(format!("resourceVersion {:?} is not a number", clip(text)))
         })?;
         if number >> POSITION_BITS == self.tag {
             Ok(Some(number & POSITION_MAX))
@@ -65,10 +66,10 @@ pub fn is_same_log(one: &str, other: &str) -> bool {
     tag(one).is_some() && tag(one) == tag(other)
 }
 
-/// Returns a hash of the content that people wrote. Nodes that show equal content return equal hashes.
+/// Returns a hash of a resource's labels, annotations (except kubectl's last-applied one) and spec, which is the same
+/// on all nodes with the same content.
 ///
-/// The hash is part of `metadata.selfLink`. With it, another node can tell whether the client read the
-/// current content.
+/// The hash is part of `metadata.selfLink`, so that another node can tell whether the client read the current content.
 pub(crate) fn content(resource: &Value) -> String {
     let metadata = &resource["metadata"];
     let labels = metadata["labels"].as_object().filter(|labels| !labels.is_empty());

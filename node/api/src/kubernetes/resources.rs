@@ -1,4 +1,4 @@
-//! Reads resources in the way of Kubernetes.
+//! Kubernetes-style get, list and watch of resources.
 
 use axum::Json;
 use axum::extract::{Extension, Path, State};
@@ -82,7 +82,7 @@ pub(crate) async fn read(
         }
         return Ok(Json(shown).into_response());
     }
-    // The present state satisfies every version, also one of another node.
+    // The current state satisfies any version, even one from another node.
     match api.feeds().versions().parse(&query.resource_version) {
         Err(error) if error.reason() == "BadRequest" => return Err(error),
         _ => {}
@@ -95,7 +95,7 @@ pub(crate) async fn read(
         feed.one(&api, &document).await?
     };
     let Some(object) = object else {
-        // The feed also lacks a damaged document, which must not count as deleted.
+        // A damaged document is also missing from the feed, but must not be reported as deleted.
         api.refuse_damaged(vec![document]).await?;
         return Err(StatusError::not_found(target.named(&name)));
     };
@@ -103,7 +103,7 @@ pub(crate) async fn read(
     Ok(api.warn_of_damage(&caller, target.namespace.as_deref(), Some(document.kind()), answer))
 }
 
-/// Answers with a list as of a past time.
+/// Lists resources as of a past time.
 async fn list_past(
     api: &Api,
     target: &Target,

@@ -1,7 +1,7 @@
-//! `Table` output, which `kubectl get` prints.
+//! Server-side `Table` rendering, which `kubectl get` prints.
 //!
-//! Cells come from the resource as it is served, so a table never shows more than `-o json`. An unknown value
-//! is `Unknown`, because a blank could look like good news.
+//! Cells are computed from the resource as served, so a table never shows more than `-o json`. An unknown value is
+//! shown as `Unknown`, because a blank could be mistaken for healthy.
 
 use driftless_core::name::Kind;
 use driftless_fleet::hubs::capabilities::NodeVersion;
@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::kinds::Subject;
 
-/// One column: heading, JSON type, priority (0 always shown, 1 with `-o wide`), and its cell.
+/// Table column: heading, JSON type, priority (0 is always shown, 1 only with `-o wide`), and the function that
+/// computes a cell from a resource and the current time.
 struct Column {
     name: &'static str,
     value_type: &'static str,
@@ -239,7 +240,7 @@ fn rollouts() -> Vec<Column> {
     ]
 }
 
-/// Inventories report a machine's readiness in its status, and its facts in its spec.
+/// Returns the columns for machines, whose readiness is in the status and whose inventory facts are in the spec.
 fn machines() -> Vec<Column> {
     vec![
         NAME,
@@ -315,7 +316,7 @@ fn releases() -> Vec<Column> {
     ]
 }
 
-/// Returns the value at a pointer, or a blank.
+/// Returns the value at a JSON pointer, or null for a blank cell.
 fn at(resource: &Value, pointer: &str) -> Value {
     resource.pointer(pointer).cloned().unwrap_or(Value::Null)
 }
@@ -450,7 +451,7 @@ fn collect_paths(value: &Value, path: &str, found: &mut Vec<String>) {
     }
 }
 
-/// Returns the first two items, and the number of others.
+/// Formats a list as its first two items and the number of remaining ones.
 fn listed(items: &[String]) -> String {
     match items.len() {
         0..=2 => items.join(","),

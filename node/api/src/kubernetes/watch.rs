@@ -1,7 +1,7 @@
-//! Watches: lists that continue, as chunked JSON lines.
+//! Kubernetes watches, streamed as JSON lines.
 //!
-//! A watch is a place in a feed. It holds no state of the resources, so many watches cost little, and a slow client
-//! delays no other. A client that falls too far behind gets the event `ERROR` with the code 410, and lists again.
+//! A watch is a cursor into a feed and keeps no copy of the resources, so watches are cheap and a slow client delays no
+//! other. A client that falls too far behind gets an `ERROR` event with code 410, and must relist.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use crate::http::request::{ListQuery, is_true};
 use crate::http::server::Stop;
 use crate::http::status_error::StatusError;
 
-/// Maximum duration of a watch; clients connect again.
+/// Maximum duration of a watch, after which clients reconnect.
 const WATCH_MAX: Duration = Duration::from_secs(3_600);
-/// Interval of bookmarks.
+/// Interval between `BOOKMARK` events.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(30);
 
-/// Answers a watch request.
+/// Serves a watch request.
 pub(crate) async fn watch(
     api: Api,
     feed: Arc<Feed>,
@@ -45,7 +45,7 @@ pub(crate) async fn watch(
     feed.is_watched.store(true, std::sync::atomic::Ordering::Relaxed);
     let sends_initial = is_true(query.send_initial_events.as_deref());
     let start = api.feeds().versions().parse(&query.resource_version);
-    // As in Kubernetes, 0 means the server's own limit.
+    // As in Kubernetes, a timeout of 0 means the server's default.
     let lasts = query.timeout_seconds.filter(|seconds| *seconds > 0).map_or(WATCH_MAX, Duration::from_secs);
     let mut watcher = Watcher {
         durable: api.backend().positions(),
@@ -71,7 +71,7 @@ pub(crate) async fn watch(
     match start {
         Ok(Some(start)) if !sends_initial => watcher.after = start,
         Ok(_) => watcher.begin(sends_initial || query.send_initial_events.is_none()).await?,
-        // Clients expect this answer in the stream. Many never list again after another one.
+        // Clients expect 410 as an event in the stream. Many never relist after an HTTP error.
         Err(error) if error.reason() == "Expired" => {
             let goes_on = !sends_initial && watcher.follow_large_list(&query.resource_version).await?;
             watcher.failure = (!goes_on).then_some(error);
@@ -92,13 +92,14 @@ struct Watcher {
     filter: Filter,
     durable: signal::Receiver<u64>,
     news: signal::Receiver<u64>,
-    /// Number of the last change that the client knows.
+    /// Number of the last change that has been processed for the client.
     after: u64,
-    /// Present objects that the client does not know yet, newest first.
+    /// Initial objects still to be sent, newest first (they are popped from the end).
     initial: Vec<Arc<Object>>,
-    /// The initial objects that are new, if the client has listed the others.
+    /// When resuming after an uncached list, the initial objects that were created since; the others are sent as
+    /// `MODIFIED`.
     created: Option<BTreeSet<Name>>,
-    /// Whether a bookmark follows the initial objects.
+    /// Whether the `initial-events-end` bookmark is still to be sent.
     begins: bool,
     ends_at: Instant,
     bookmark_at: Instant,
@@ -107,7 +108,7 @@ struct Watcher {
     rows: RowObject,
     /// Start of each object's JSON, up to its version.
     opening: String,
-    /// Why the watch cannot begin.
+    /// Error to send as the first and only event, if the watch cannot start.
     failure: Option<StatusError>,
     is_over: bool,
     stop: Option<Stop>,
@@ -115,7 +116,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Begins at the present, and takes the present objects if the client wants them.
+    /// Starts at the feed's current version, and queues the current objects if `wants_initial` is set.
     async fn begin(&mut self, wants_initial: bool) -> Result<(), StatusError> {
         self.feed.catch_up(&self.api, Need::Statuses).await?;
         let changes = self.feed.changes();
@@ -125,15 +126,15 @@ impl Watcher {
         }
         let selected = changes.objects(None).filter(|object| self.filter.selects(object.selectable()));
         self.initial = selected.cloned().collect();
-        // The client can continue from each version that it has seen, so the versions ascend.
+        // Send in ascending version order, because the client may resume from any version that it has seen.
         self.initial.sort_by_key(|object| std::cmp::Reverse(object.number));
         Ok(())
     }
 
-    /// Begins behind a list that was read without the feed. Returns false if the client has to list again.
+    /// Resumes from the version of a list that bypassed the feed. Returns false if the client must relist.
     ///
-    /// The watch first sends what was written since, and every site, whose status may have moved. It cannot tell of an
-    /// object that is gone.
+    /// The watch first sends the objects written since, and every site, because its status may have changed. It cannot
+    /// report deletions, so any deletion forces a relist.
     async fn follow_large_list(&mut self, version: &str) -> Result<bool, StatusError> {
         let Ok(Some(position)) = self.api.versions().parse(version) else { return Ok(false) };
         if !large::is_large(&self.api, &self.feed).await? {
@@ -169,7 +170,7 @@ impl Watcher {
         Some(lines)
     }
 
-    /// Writes lines that are due, or waits until there may be some.
+    /// Appends pending events to `lines`, or waits until there may be some.
     async fn step(&mut self, lines: &mut String) -> Result<(), StatusError> {
         Stop::check(self.stop.as_ref())?;
         self.failure.take().map_or(Ok(()), Err)?;
@@ -203,7 +204,7 @@ impl Watcher {
         let wake_at = [Some(self.ends_at), bookmark_at, look_at].into_iter().flatten().min();
         tokio::select! {
             changed = self.durable.changed() => {
-                // The node stops, so the watch ends in an orderly way, and the client lists again elsewhere.
+                // The node is stopping, so end the watch cleanly and let the client relist elsewhere.
                 self.is_over |= changed.is_err();
             }
             _ = self.news.changed() => {}
@@ -219,7 +220,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Writes the next changes that the client selects.
+    /// Appends the next changes that match the client's filter to `lines`, up to one chunk.
     fn take_changes(&mut self, lines: &mut String) -> Result<(), StatusError> {
         let feed = Arc::clone(&self.feed);
         let changes = feed.changes();

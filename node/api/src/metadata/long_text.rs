@@ -1,7 +1,7 @@
-//! Annotations that are too long for one stored value: compressed, and split into parts.
+//! Compresses and chunks annotations that are too long for one stored value.
 //!
-//! kubectl's client-side apply keeps the whole manifest once more in an annotation. Compressed, it takes a
-//! fraction of the manifest.
+//! kubectl's client-side apply keeps a copy of the whole manifest in an annotation, which compresses to a fraction of
+//! its size.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,20 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use driftless_core::event::VALUE_BYTES_MAX;
 use serde_json::{Map, Value, json};
 
-/// Size of one part, in bytes. Several parts fit into one event.
+/// Size of one chunk, in bytes. Several chunks fit in one event.
 const PART_BYTES: usize = 16 * 1024;
-/// Maximum size of one annotation's key and text, in bytes. Kubernetes allows as much for all annotations.
+/// Maximum size of one annotation's key and value, in bytes. It equals the Kubernetes limit for all annotations
+/// together.
 pub(crate) const TEXT_BYTES_MAX: usize = 256 * 1024;
 /// Level of compression: zstd's default.
 const LEVEL: i32 = 3;
 
-/// Removes the annotations that are too long, and returns their parts by key.
+/// Removes the annotations that are too long, and returns their compressed chunks by key.
 ///
-/// A key is the hash of all parts, and a number. So the parts of two concurrent writes do not mix.
+/// A key consists of the hash of all chunks and a chunk number, so the chunks of concurrent writes never mix.
 pub(super) fn split(annotations: &mut Map<String, Value>) -> Vec<(String, String)> {
     let is_long = |value: &Value| {
-        // Only a text of a certain length can exceed the limit with its escapes.
+        // JSON escaping expands a string at most sixfold, so shorter strings need not be serialised.
         value.as_str().is_some_and(|text| text.len() > VALUE_BYTES_MAX / 6)
             && value.to_string().len() > VALUE_BYTES_MAX
     };
@@ -31,7 +32,7 @@ pub(super) fn split(annotations: &mut Map<String, Value>) -> Vec<(String, String
     let mut parts = vec![];
     for key in keys {
         let whole = json!([key, annotations[&key]]).to_string();
-        // Texts that zstd refuses stay as they are, and the replica names the limit.
+        // If compression fails, keep the annotation; the replica then rejects it with its size limit.
         let Ok(bytes) = zstd::bulk::compress(whole.as_bytes(), LEVEL) else { continue };
         annotations.remove(&key);
         let text = STANDARD_NO_PAD.encode(&bytes);
@@ -42,7 +43,7 @@ pub(super) fn split(annotations: &mut Map<String, Value>) -> Vec<(String, String
     parts
 }
 
-/// Joins parts to annotations. It leaves out texts of which parts are missing.
+/// Reassembles annotations from their chunks, omitting any whose chunks are incomplete.
 pub(super) fn joined(parts: &BTreeMap<String, String>) -> Vec<(String, String)> {
     let mut texts: BTreeMap<&str, String> = BTreeMap::new();
     for (key, part) in parts {
@@ -65,7 +66,7 @@ fn key_of(key: &str) -> Option<(&str, &str, &str)> {
 
 fn whole(text: &str) -> Option<(String, String)> {
     let bytes = STANDARD_NO_PAD.decode(text).ok()?;
-    // The JSON around the text adds escapes, of six bytes for one at most.
+    // JSON escaping expands the value at most sixfold.
     let bytes = zstd::bulk::decompress(&bytes, 6 * TEXT_BYTES_MAX + 64).ok()?;
     serde_json::from_slice(&bytes).ok()
 }

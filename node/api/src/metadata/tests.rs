@@ -1,4 +1,4 @@
-//! Tests of the conversion: what clients see comes back from what is stored.
+//! Tests that metadata round-trips between the served and the stored form.
 #![allow(clippy::unwrap_used)]
 
 use driftless_core::event::VALUE_BYTES_MAX;
@@ -72,14 +72,14 @@ fn long_annotations_are_stored_in_parts() {
     assert!(annotations(&stored).len() > 2);
     assert!(annotations(&stored).values().all(|text| text.to_string().len() <= VALUE_BYTES_MAX));
     assert_eq!(shown(&stored), whole);
-    // A part that has not arrived yet hides the whole text.
+    // While a chunk is missing, the whole annotation is hidden.
     let mut partial = stored.clone();
     let part = annotations(&stored).keys().find(|key| is_reserved(key)).unwrap();
     partial["metadata"]["annotations"].as_object_mut().unwrap().remove(part);
     assert_eq!(shown(&partial)["metadata"]["annotations"], json!({"short": "x"}));
 }
 
-/// Stores a resource with the managers that it names.
+/// Converts a resource to its stored form, with the ownership in its `managedFields`.
 fn stored(resource: Value, before: Option<&Value>) -> Value {
     let owners = Ownership::from_json(&resource["metadata"]["managedFields"]).unwrap_or_default();
     super::stored(resource, &owners, before)

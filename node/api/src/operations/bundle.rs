@@ -1,7 +1,7 @@
-//! `/v1/bundle` and `/v1/snapshot`: files that people carry out of the node and into it.
+//! `/v1/bundle` and `/v1/snapshot`: export and import of files for offline transfer and backup.
 //!
-//! Both directions are streams, and only one step is in memory at a time. The node checks events like those
-//! of a peer. The carrier does not appear as their author.
+//! Both directions are streamed, with only one chunk in memory at a time. Imported events are verified like those from
+//! a peer, and the user who imports them does not become their author.
 
 mod receipts;
 
@@ -43,11 +43,10 @@ use crate::{Api, Caller, Voucher};
 
 /// Maximum wait for the next bytes of a bundle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of bytes that are read and dropped after an error in a bundle. A client that still sends
-/// when the connection closes would see a reset instead of the answer.
+/// Maximum number of bytes drained after an error in a bundle. A client that is still sending when the connection
+/// closes would see a TCP reset instead of the response.
 const DROPPED_BYTES_MAX: usize = 256 << 20;
-/// The node's own records that a snapshot keeps. Tokens are left out, because a restore would bring back
-/// their uses.
+/// Node-local records that a snapshot includes. Tokens are excluded, because a restore would reset their use counts.
 pub const KEPT_RECORDS: [&str; 1] = ["active"];
 /// Prefix of the node's own records in a snapshot.
 pub const RECORD_PREFIX: &str = "record/";
@@ -75,7 +74,7 @@ pub(crate) async fn export(
     let query: ExportQuery = query(&uri)?;
     let purpose = purpose(&api, &query)?;
     let permit = permit(&api)?;
-    tracing::info!(by, ?purpose, "a bundle is exported");
+    tracing::info!(by, ?purpose, "exporting a bundle");
     let peer_site = match &purpose {
         Purpose::Site { namespace, site } => Some(Scope::site(namespace, site)),
         Purpose::Hubs | Purpose::Snapshot => None,
@@ -101,7 +100,7 @@ pub(crate) async fn export(
     Ok(stream(api, exporter, permit, stop))
 }
 
-/// `GET /v1/snapshot[?keys=true]`: everything that the node holds, and with `keys` its identity.
+/// `GET /v1/snapshot[?keys=true]`: exports everything that the node stores, and with `keys` also its identity.
 pub(crate) async fn snapshot(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -116,7 +115,7 @@ pub(crate) async fn snapshot(
     if with_keys {
         check_keys(&api, &vouched)?;
     }
-    tracing::warn!(by, with_keys, "a snapshot of this node is taken");
+    tracing::warn!(by, with_keys, "taking a snapshot of this node");
     let maker = Maker::of(&api)?;
     let mut records = api.backend().snapshot_records(with_keys).await?;
     if with_keys {
@@ -139,8 +138,8 @@ pub(crate) async fn snapshot(
     Ok(stream(api, exporter, permit, stop))
 }
 
-/// Refuses a node's keys to callers that do not have them already. An administrator's credentials can be
-/// revoked, but keys that were given out cannot be taken back.
+/// Allows exporting the node's keys only to callers that already have access to them. An administrator's credentials
+/// can be revoked, but exported keys cannot be recalled.
 pub(crate) fn check_keys(api: &Api, vouched: &Vouched) -> Result<(), StatusError> {
     if vouched.by(api) == Voucher::Own {
         return Ok(());
@@ -150,7 +149,7 @@ pub(crate) fn check_keys(api: &Api, vouched: &Vouched) -> Result<(), StatusError
     Err(StatusError::forbidden(named, why))
 }
 
-/// Returns the recipient of a bundle of this node.
+/// Determines the recipient of a bundle: the named site on a hub, and the hubs on an edge.
 fn purpose(api: &Api, query: &ExportQuery) -> Result<Purpose, StatusError> {
     let local = api.local();
     match (&local.site, &query.site) {
@@ -179,7 +178,7 @@ fn scopes(held: &Held, purpose: &Purpose, maker: &PeerKind) -> Result<BTreeSet<S
     site_scopes(held, &Watermark::default(), namespace, site).map_err(StatusError::internal)
 }
 
-/// Returns the scopes that a site needs with all stored events, and in the complete state that `watermark` leads to.
+/// Returns the scopes that a site needs, both in the latest state and in the complete state at `watermark`.
 fn site_scopes(
     held: &Held,
     watermark: &Watermark,
@@ -195,8 +194,8 @@ fn site_scopes(
     Ok(scopes)
 }
 
-/// Returns the events that the recipient holds, according to receipts and sessions. For a site, these are the
-/// events that all its nodes hold. For the hubs, they are the events that any hub holds.
+/// Returns the events that the recipient is known to have, from receipts and session acknowledgements. For a site,
+/// these are the events that all its nodes have; for the hubs, those that any hub has.
 fn known(held: &Held, site: Option<&Scope>, told: Vec<(Author, Holdings)>) -> Result<Holdings, StatusError> {
     let mut nodes: BTreeMap<Author, Vec<Holdings>> = BTreeMap::new();
     let receipts = receipts::of(held, site).map_err(StatusError::internal)?;
@@ -210,7 +209,7 @@ fn known(held: &Held, site: Option<&Scope>, told: Vec<(Author, Holdings)>) -> Re
     Ok(if site.is_some() { held_by_all(nodes) } else { held_by_any(nodes) })
 }
 
-/// This node's name and certificates in its bundles.
+/// This node's identity and certificates, for the header of a bundle that it creates.
 struct Maker {
     kind: PeerKind,
     certificates: Vec<Vec<u8>>,
@@ -244,8 +243,8 @@ impl Maker {
     }
 }
 
-/// Answers with a file that is made while it is sent. If the store fails or the caller's credential is revoked,
-/// the file lacks its end.
+/// Streams a bundle as it is generated. If the store fails or the caller's credential is revoked, the file is
+/// truncated.
 fn stream(
     api: Api,
     exporter: Exporter,
@@ -275,15 +274,15 @@ fn stream(
     ([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(steps)).into_response()
 }
 
-/// Takes a permit to write or read a bundle. Their number is limited, because each holds the vectors of all
-/// its scopes.
+/// Acquires a permit to export or import a bundle. Concurrency is limited because each keeps the version vectors of all
+/// its scopes in memory.
 fn permit(api: &Api) -> Result<OwnedSemaphorePermit, StatusError> {
     let permit = Arc::clone(&api.0.bundles).try_acquire_owned();
     permit.map_err(|_| StatusError::too_many_requests("too many bundles at a time: try again in a moment"))
 }
 
-/// `POST /v1/bundle`: takes a bundle into the replica. Answers with the result. An error tells how many
-/// events were taken before.
+/// `POST /v1/bundle`: imports a bundle into the replica and reports the result. An error says how many events were
+/// imported before it.
 pub(crate) async fn import(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -310,7 +309,7 @@ pub(crate) async fn import(
                 dropped += bytes.len();
             }
         };
-        // A client that stops sending, or sends for too long, gets the answer at once.
+        // Bound the drain, so that a client that stalls or keeps sending still gets the response.
         let _ = tokio::time::timeout(IDLE_TIMEOUT, dropped).await;
         return Err(error.after(concluded.map_or(0, |outcome| outcome.accepted)));
     }
@@ -323,7 +322,7 @@ pub(crate) async fn import(
     Ok(Json(report(&outcome, head, is_provisional)))
 }
 
-/// Reason why a bundle was not taken to its end.
+/// Reason why a bundle import was aborted.
 enum Stopped {
     Bundle(BundleError),
     Import(ImportError),
@@ -357,9 +356,9 @@ impl Stopped {
 struct Import {
     api: Api,
     parts: Parts,
-    /// The importer, which the owner's thread borrows.
+    /// The importer; `None` while the writer thread is using it.
     importer: Option<Importer>,
-    /// Whether the node's interest includes the bundle's documents so far.
+    /// Whether the node's interest has been recomputed for the bundle's catalog events.
     surveyed: bool,
 }
 
@@ -404,7 +403,7 @@ impl Import {
         }
         let Some(mut importer) = self.importer.take() else { return Ok(()) };
         let site = self.api.local().site.clone();
-        // A site's configuration names the apps that it wants. It precedes them in the bundle.
+        // A site's configuration determines which apps it is interested in, and precedes them in the bundle.
         let is_catalog = matches!(&part, Part::Events(records)
             if records.iter().any(|one| matches!(one.record.scope().kind(), ScopeKind::Catalog { .. })));
         let look = matches!(part, Part::Head(_) | Part::End { .. }) || (is_catalog && !self.surveyed);
@@ -426,7 +425,7 @@ impl Import {
         outcome.map_err(Stopped::Import)
     }
 
-    /// Keeps the receipt, and returns the result of the import.
+    /// Stores the bundle's receipt, and returns the result of the import.
     async fn conclude(&mut self) -> Result<Imported, StatusError> {
         let Some(importer) = self.importer.take() else {
             return Err(StatusError::unavailable("the node stopped while the bundle was imported"));
@@ -451,7 +450,7 @@ impl Import {
     }
 }
 
-/// Returns whether a bundle was made for a node of this site, or for a hub.
+/// Returns whether a bundle is addressed to this node: to its site `own`, or to the hubs if that is `None`.
 fn is_for(purpose: &Purpose, own: Option<&(String, String)>) -> bool {
     match (purpose, own) {
         (Purpose::Site { namespace, site }, Some(own)) => (namespace, site) == (&own.0, &own.1),
@@ -460,7 +459,7 @@ fn is_for(purpose: &Purpose, own: Option<&(String, String)>) -> bool {
     }
 }
 
-/// Checks that a bundle's certificates belong to the maker that it names.
+/// Verifies that a bundle's certificates belong to the creator named in its header.
 pub fn check_maker(head: &Head) -> Result<(), String> {
     maker_of(head).map(drop)
 }
@@ -468,7 +467,7 @@ pub fn check_maker(head: &Head) -> Result<(), String> {
 fn maker_of(head: &Head) -> Result<PeerIdentity, String> {
     let chain: Vec<_> = head.certificates.iter().map(|bytes| bytes.clone().into()).collect();
     let said = PeerIdentity::from_connection_certs(&head.fleet, &chain)
-        .map_err(|error| format!("the certificates in this bundle are not good: {error}"))?;
+        .map_err(|error| format!("the certificates in this bundle are invalid: {error}"))?;
     let is_same = match (&said.principal, &head.maker) {
         (Principal::Hub { name }, PeerKind::Hub { name: maker, .. }) => name == maker,
         (

@@ -1,4 +1,4 @@
-//! `/v1/content`: the blobs of releases, and how much of each release this node holds.
+//! `/v1/content`: the blobs of releases, and how much of each release this node stores.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -31,11 +31,11 @@ use crate::http::request::{self, query};
 use crate::http::status_error::{Named, StatusError};
 use crate::{Api, Caller};
 
-/// Bytes that the node reads from a blob at a time.
+/// Chunk size for reading a blob, in bytes.
 const READ_BYTES: u64 = 256 << 10;
-/// Longest wait for the next bytes of a push.
+/// Idle timeout while receiving a push.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for the first plan of a run.
+/// Maximum wait for the node's first content plan after it starts.
 const FIRST_PLAN: Duration = Duration::from_secs(10);
 
 #[derive(Default, Deserialize)]
@@ -45,9 +45,10 @@ struct Parameters {
     size: Option<String>,
 }
 
-/// `GET /v1/content/{namespace}[?release=NAME]`: the releases with content, and at a hub the namespace's quota.
+/// `GET /v1/content/{namespace}[?release=NAME]`: lists the releases with content, and on a hub the namespace's quota
+/// usage.
 ///
-/// One release comes with its blobs.
+/// With `release`, it returns that release and its blobs.
 pub(crate) async fn list(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -58,7 +59,7 @@ pub(crate) async fn list(
     let blobs = Arc::clone(&planned(&api).await?.blobs);
     let Parameters { release: chosen, .. } = query(&uri)?;
     let hubs = api.read(|held| holders::names(held)).await?.map_err(StatusError::internal)?;
-    // The node may still hold a deleted release of the same name, which must not pass for the present one.
+    // The node may still store a deleted release of the same name, which must not be mistaken for the current one.
     let present = match chosen.as_ref().and_then(|name| Document::new(Kind::Release, &namespace, name).ok()) {
         Some(document) => api.read(move |held| held.get(&document)).await?.map_err(StatusError::internal)?,
         None => None,
@@ -93,9 +94,9 @@ pub(crate) async fn list(
     Ok(Json(answer))
 }
 
-/// `GET /v1/content/{namespace}/{digest}`: the bytes of a blob that a release names.
+/// `GET /v1/content/{namespace}/{digest}`: downloads a blob that a release references.
 ///
-/// The node hashes what it sends. It breaks off before the last bytes of a blob that the disk has changed.
+/// The node hashes the blob while sending it, and aborts before the last chunk if it is corrupt on disk.
 pub(crate) async fn read(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -124,9 +125,9 @@ pub(crate) async fn read(
     Ok((headers, Body::from_stream(parts)).into_response())
 }
 
-/// `POST /v1/content/{namespace}`: takes `{"digests": […]}`, and answers which of them a push has to bring.
+/// `POST /v1/content/{namespace}`: takes `{"digests": […]}`, and returns those that the client still has to push.
 ///
-/// The others stay for a day from now on.
+/// The blobs already present are retained for another day.
 pub(crate) async fn offer(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -151,7 +152,7 @@ pub(crate) async fn offer(
     .await
 }
 
-/// `POST /v1/content/{namespace}/{digest}[?size=BYTES]`: takes a blob, and answers when it is on disk.
+/// `POST /v1/content/{namespace}/{digest}[?size=BYTES]`: uploads a blob, and responds once it is durable.
 pub(crate) async fn push(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -163,16 +164,16 @@ pub(crate) async fn push(
     let id = blob(&namespace, &digest)?;
     let size = query::<Parameters>(&uri)?.size.map_or(body.size_hint().exact(), |size| size.parse().ok());
     let size = size.ok_or_else(|| StatusError::bad_request("a push needs Content-Length, or size=BYTES"))?;
-    // A hub knows its quotas before it makes its first plan.
+    // A hub loads its quotas before making its first plan, so waiting for the plan ensures that they apply.
     planned(&api).await?;
     api.0.registry.uploads.expire(api.now_ms());
     let refused = |error| refusal(&id, &error);
     let (pushed, now_ms) = (id.clone(), api.now_ms());
     let mut incoming = on_disk(move || blobs.push(&pushed, size, now_ms)).await.map_err(refused)?;
     let mut parts = body.into_data_stream();
-    let late = |_| StatusError::bad_request(format!("no bytes came for {} s", IDLE_TIMEOUT.as_secs()));
+    let late = |_| StatusError::bad_request(format!("no data received for {} s", IDLE_TIMEOUT.as_secs()));
     while let Some(part) = tokio::time::timeout(IDLE_TIMEOUT, parts.next()).await.map_err(late)? {
-        let part = part.map_err(|error| StatusError::bad_request(format!("the push broke off: {error}")))?;
+        let part = part.map_err(|error| StatusError::bad_request(format!("the push was interrupted: {error}")))?;
         incoming = on_disk(move || incoming.write(&part).map(|()| incoming)).await.map_err(refused)?;
     }
     let now_ms = api.now_ms();
@@ -181,7 +182,7 @@ pub(crate) async fn push(
     Ok(request::created(json!({"digest": digest, "size": size})))
 }
 
-/// Returns the size of this node's content, and the releases with too few copies in the fleet.
+/// Returns the size of this node's content, and the numbers of under-replicated and lost releases.
 pub(crate) async fn summary(api: &Api) -> Result<Value, StatusError> {
     let Some(content) = api.backend().content() else { return Ok(Value::Null) };
     let mut summary = json!(content.blobs.usage().map_err(StatusError::internal)?);
@@ -189,7 +190,7 @@ pub(crate) async fn summary(api: &Api) -> Result<Value, StatusError> {
     let mut counts = BTreeMap::from([(UNDER_REPLICATED, 0), (LOST, 0)]);
     if !holdings.is_empty() {
         let hubs = api.read(|held| holders::names(held)).await?.map_err(StatusError::internal)?;
-        // Old releases that all hubs have let go of are no loss.
+        // An unpinned release that all hubs have evicted does not count as lost.
         let states =
             holdings.iter().map(|holding| (holders::replication(&holding.release, &hubs).0, holding));
         for (state, _) in states.filter(|(state, holding)| *state != LOST || holding.is_pinned()) {
@@ -214,7 +215,7 @@ pub(crate) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let damaged = number(&summary["damaged"]);
     Ok(vec![
         gauge("driftless_content_bytes", "Size of the node's blobs.", "usedBytes"),
-        gauge("driftless_content_pinned_bytes", "Size of the blobs that never give way.", "pinnedBytes"),
+        gauge("driftless_content_pinned_bytes", "Size of the pinned blobs, which are never evicted.", "pinnedBytes"),
         gauge("driftless_content_limit_bytes", "Limit on the size of the node's blobs.", "limitBytes"),
         Metric::one(
             "driftless_content_damaged_blobs",
@@ -237,7 +238,7 @@ pub(crate) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     ])
 }
 
-/// A blob on its way to a client.
+/// State of a blob download, which verifies the digest as it reads.
 struct Reading {
     blobs: Arc<Blobs>,
     id: BlobId,
@@ -268,7 +269,7 @@ fn content(api: &Api) -> Result<&Content, StatusError> {
     api.backend().content().ok_or_else(|| StatusError::absent("this node keeps no content"))
 }
 
-/// Waits until a node that has just started knows what its releases name.
+/// Returns the content store, first waiting until a freshly started node has planned which blobs its releases need.
 pub(crate) async fn planned(api: &Api) -> Result<&Content, StatusError> {
     let content = content(api)?;
     let mut holdings = content.holdings.subscribe();
@@ -282,7 +283,7 @@ pub(crate) fn holdings(api: &Api) -> Arc<Vec<Holding>> {
     api.backend().content().and_then(|content| content.holdings.borrow().clone()).unwrap_or_default()
 }
 
-/// Returns the store for a caller who may push.
+/// Returns the blob store, after checking that the caller may push to `namespace` and that this node is a hub.
 pub(crate) fn pushing(api: &Api, caller: &Caller, namespace: &str) -> Result<Arc<Blobs>, StatusError> {
     let named = Named { plural: "namespaces", kind: "Namespace", name: namespace };
     caller
@@ -298,7 +299,7 @@ fn blob(namespace: &str, digest: &str) -> Result<BlobId, StatusError> {
     let digest: Digest =
         digest.parse().map_err(|error: DigestError| StatusError::bad_request(error.to_string()))?;
     BlobId::new(namespace, digest)
-        .ok_or_else(|| StatusError::bad_request(format!("{namespace:?} is no namespace")))
+        .ok_or_else(|| StatusError::bad_request(format!("{namespace:?} is not a valid namespace")))
 }
 
 fn refusal(id: &BlobId, error: &BlobError) -> StatusError {

@@ -1,6 +1,7 @@
-//! `GET /v1/digest` returns the digest of every held scope, which `verify` compares between nodes.
+//! `GET /v1/digest` returns the digest of every stored scope, which `verify` compares between nodes.
 //!
-//! With `held`, it also returns a hash of the events that the store really returns.
+//! With `held`, it also returns each scope's set hash, computed from the events that can actually be read back from the
+//! store.
 
 use axum::Json;
 use axum::extract::{Extension, State};
@@ -17,10 +18,10 @@ use crate::{Api, Caller, StatusError};
 
 #[derive(Deserialize)]
 struct DigestQuery {
-    /// Limits the answer to scopes whose text begins with this prefix, such as `sites/acme/`.
+    /// Prefix that scope names must have, such as `sites/acme/`.
     #[serde(default)]
     prefix: String,
-    /// Whether the node reads the log to compute the held-set hash of each scope.
+    /// Whether to read back the log to compute each scope's set hash.
     #[serde(default)]
     held: HeldQuery,
 }
@@ -28,12 +29,12 @@ struct DigestQuery {
 #[derive(Default, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum HeldQuery {
-    /// The node does not read the log.
+    /// Do not compute set hashes.
     #[default]
     No,
-    /// The node reads scopes that changed since they were last read.
+    /// Read back only the scopes that changed since they were last scrubbed.
     Known,
-    /// The node reads every scope.
+    /// Read back every scope.
     Read,
 }
 
@@ -77,10 +78,10 @@ pub(crate) async fn digest(
     Ok(Json(answer))
 }
 
-/// Returns held-set hashes by scope, and the number of missing events in scopes that lack any.
+/// Returns the set hash of each scope, paired with the digest that it belongs to, and the number of missing events in
+/// each scope that lacks any.
 ///
-/// Each hash comes with the digest that it belongs to. The node works in small steps, and serves other
-/// requests in between.
+/// Scopes are read in small steps, so that other requests are served in between.
 async fn read_back(
     api: &Api,
     scopes: Vec<String>,
@@ -106,7 +107,7 @@ async fn read_back(
     Ok((hashes, missing))
 }
 
-/// Reads the log of one scope in steps.
+/// Scrubs one scope by reading its log in steps. Returns `None` if the scope is not stored.
 async fn scrub(api: &Api, scope: Scope) -> Result<Option<Scrubbed>, StatusError> {
     let Some(mut scrub) = api.read(move |held| held.begin_scrub(&scope)).await? else { return Ok(None) };
     loop {

@@ -1,7 +1,7 @@
-//! A site's entries, logs and change feed, for programs that do not embed the store.
+//! HTTP access to a site's key-value entries, logs and change feed, for programs that do not embed the store.
 //!
-//! The handlers check roles and translate between HTTP and the public API of `driftless-store`, which decides how values
-//! merge. A hub serves every site, and an edge its own.
+//! The handlers check roles and translate between HTTP and the public API of `driftless-store`, which decides how
+//! values merge. A hub serves every site, and an edge only its own.
 
 pub(crate) mod feeds;
 pub mod messages;
@@ -26,10 +26,10 @@ use crate::{Api, Caller, Right};
 const PAGE_ITEMS_DEFAULT: usize = 500;
 /// Maximum number of items in a page.
 const PAGE_ITEMS_MAX: usize = 1_000;
-/// Size of the JSON after which a page takes no further item, in bytes.
+/// Size of a page's JSON after which no further item is added, in bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// A request for the entries of a site, from a caller who has the right that its method needs.
+/// Authorised request for a site's entries: the caller has the right that the HTTP method requires.
 pub(crate) struct SiteRequest {
     api: Api,
     caller: String,
@@ -37,7 +37,7 @@ pub(crate) struct SiteRequest {
     query: SiteQuery,
 }
 
-/// The parameters of all paths. Those that a route lacks are empty.
+/// Path parameters of all entry routes. Those that a route lacks are empty.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct SitePath {
@@ -98,7 +98,7 @@ impl SiteRequest {
     }
 }
 
-/// What a page can still take.
+/// Remaining capacity of a page, in items and bytes.
 #[derive(Clone, Copy)]
 struct PageBudget {
     items: usize,
@@ -132,7 +132,7 @@ fn authorize(api: &Api, caller: &Caller, right: Right, path: &SitePath) -> Resul
     }
 }
 
-/// Refuses a site that a hub does not know. The entries of a deleted site stay readable.
+/// Fails with 404 if this hub does not know the site. The entries of a deleted site remain readable.
 async fn check_exists(api: &Api, site: Document, right: Right) -> Result<(), StatusError> {
     let absent = StatusError::not_found(named(&site));
     let exists = api.read_briefly(move |held| {

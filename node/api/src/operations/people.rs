@@ -1,4 +1,4 @@
-//! `/v1/access`: lists people and programs with credentials of the fleet, and revokes their access.
+//! `/v1/access`: lists the users and service accounts that have credentials of the fleet, and revokes their access.
 
 use axum::Json;
 use axum::extract::{Extension, Path, State};
@@ -10,14 +10,15 @@ use crate::http::request;
 use crate::http::status_error::{Named, StatusError};
 use crate::{Api, Caller};
 
-/// Operations on people and programs. The API passes their JSON answers on unchanged.
+/// Operation on the credentials of users and service accounts. The API forwards its JSON result unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeopleOperation {
-    /// Return every valid credential that this hub issued or saw.
+    /// List every valid credential that this hub has issued or seen.
     List,
-    /// Revoke every credential of a person or program.
+    /// Revoke every credential of a user or service account.
     Revoke {
-        /// Name of the person or program. `NAME@NAMESPACE` means only the credentials that give access there.
+        /// Name of the user or service account. `NAME@NAMESPACE` selects only the credentials with access to that
+        /// namespace.
         name: String,
         /// Name of the caller.
         by: String,

@@ -1,8 +1,9 @@
-//! `/v2/`: the OCI distribution protocol, for containerd, Podman, Helm and the like.
+//! `/v2/`: the OCI distribution protocol, for containerd, Podman, Helm and similar clients.
 //!
-//! Every node serves the images that its releases name. Hubs also take pushes, which write no document. The protocol has
-//! its own errors and its own way to sign in, so these routes stand outside the gate of the others. The API's limits on
-//! the size of bodies and on a caller's requests do not hold: all machines of a site may pull with one token.
+//! Every node serves the images that its releases reference. Hubs also accept pushes, which write no document. The
+//! protocol has its own error format and authentication, so these routes bypass the middleware of the other routes. The
+//! API's limits on body size and on requests per caller do not apply, because all machines of a site may pull with one
+//! token.
 
 mod error;
 mod pull;
@@ -31,10 +32,10 @@ use crate::{Api, Caller, StatusError};
 
 const API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 
-/// What the registry keeps between requests.
+/// State of the OCI registry that persists between requests.
 #[derive(Default)]
 pub(crate) struct Registry {
-    /// The repositories of the last plan that a client has met.
+    /// Repositories derived from the releases, cached for the content plan of the last request.
     released: Mutex<Option<Arc<Released>>>,
     pub(super) uploads: uploads::Uploads,
 }
@@ -70,17 +71,18 @@ async fn answer(api: &Api, request: Request) -> Result<Response, Error> {
     if is_read && !matches!(route.target, Target::Upload(_)) {
         return pull::answer(api, &caller, &route, request.method(), request.headers()).await;
     }
-    // A browser would send its certificate or its password on behalf of any page.
+    // Prevent cross-site request forgery: a browser would send its certificate or password on behalf of any page.
     if request.headers().contains_key(header::ORIGIN) {
         return Err(Error::new(StatusCode::FORBIDDEN, "DENIED", "web pages may not push"));
     }
     let stop = request.extensions().get::<Stop>().cloned();
-    // A body that a revocation has cut off looks like any broken one to the route.
+    // The handler cannot tell a body aborted by a revocation from any other broken one, so check the credential here.
     let pushed = push::answer(api, &caller, &route, request).await;
     pushed.map_err(|error| Stop::check(stop.as_ref()).map_or_else(Error::from, |()| error))
 }
 
-/// Identifies the caller by a certificate, or by an access token: as the password of Basic authentication, or as bearer.
+/// Authenticates the caller by client certificate, or by an access token sent as a bearer token or as the Basic
+/// password.
 fn caller_of(api: &Api, request: &Request) -> Result<Caller, Error> {
     if let Some(caller) = request.extensions().get::<Caller>() {
         return Ok(caller.clone());

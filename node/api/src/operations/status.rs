@@ -15,10 +15,10 @@ use crate::http::metrics::sites;
 use crate::http::status_error::StatusError;
 use crate::{Api, Caller, Operation};
 
-/// Number of changes in the status.
+/// Number of recent changes included in the status.
 const CHANGES_SHOWN: usize = 5;
-/// Fields that describe the node itself and name nothing of a namespace. Any other field is hidden from callers of
-/// other sites, unless [`of_namespace`] computes it for them.
+/// Status fields that describe the node itself and reveal nothing about a namespace. All other fields are hidden from
+/// callers of other sites, unless [`of_namespace`] computes them.
 const NODE_FIELDS: [&str; 10] =
     ["node", "role", "fleet", "addresses", "position", "scopes", "diskBytes", "hubs", "peers", "lastContact"];
 

@@ -1,7 +1,7 @@
-//! `/v1/tokens`: join tokens and access tokens, and the rights to create them.
+//! `/v1/tokens`: join tokens and access tokens, and the permissions needed to manage them.
 //!
-//! An administrator of a namespace creates only tokens limited to it. They admit nodes of its sites, or
-//! people and programs whose roles are all in the namespace.
+//! A namespace administrator may create only tokens limited to that namespace: join tokens for its sites, and access
+//! tokens whose roles are all in it.
 
 use std::collections::BTreeSet;
 
@@ -49,8 +49,7 @@ pub(crate) async fn create(
         }
         reach => {
             check(&api, &caller, None)?;
-            // The token admits a hub, or a person who administers the fleet, and this hub vouches for the
-            // holder.
+            // The token enrols a hub or grants fleet-wide administration, and this hub would be its issuer.
             if reach == Reach::Authority {
                 check_authority(&api, &vouched, &caller)?;
             }
@@ -85,9 +84,9 @@ fn check(api: &Api, caller: &Caller, namespace: Option<&str>) -> Result<(), Stat
         .map_err(|why| StatusError::forbidden(named, &why))
 }
 
-/// Refuses a name whose holder has access to one of the token's namespaces, and also rights that the caller does not
-/// administer. History would show that name for the token's writes. A user of that name in other namespaces is no
-/// conflict, so no namespace can take a name away from another.
+/// Rejects a user name that already has both access to one of the token's namespaces and roles that the caller does not
+/// administer, because history would attribute the token's writes to that user. A user of the same name only in other
+/// namespaces is no conflict, so one namespace cannot block names for another.
 async fn check_name(
     api: &Api,
     caller: &Caller,
@@ -114,7 +113,7 @@ async fn check_name(
     Err(StatusError::forbidden(Named { plural: "tokens", kind: "Token", name: "" }, &why))
 }
 
-/// Scope of a token's rights.
+/// Extent of the rights that a token grants.
 #[derive(Debug, PartialEq, Eq)]
 enum Reach {
     /// The token is limited to these namespaces, at least one.
@@ -125,8 +124,7 @@ enum Reach {
     Authority,
 }
 
-/// Returns the reach of a requested token. An invalid request counts as the whole fleet, and is refused
-/// later.
+/// Returns the extent of a requested token. An invalid request counts as fleet-wide, and is rejected later.
 fn reach(request: &Value) -> Reach {
     let text = |key: &str| request[key].as_str();
     match (text("user"), text("role")) {
@@ -137,7 +135,7 @@ fn reach(request: &Value) -> Reach {
     }
 }
 
-/// Returns the reach of a token in the format of `GET /v1/tokens`.
+/// Returns the extent of a token as listed by `GET /v1/tokens`.
 fn reach_of_row(token: &Value) -> Reach {
     match token.pointer("/spec/purpose/edge/namespace").and_then(Value::as_str) {
         Some(namespace) => Reach::In([namespace.to_owned()].into()),

@@ -1,9 +1,9 @@
-//! `GET /v1/audit/verify` checks that everything this node holds and shows comes from its authors, with valid
-//! signatures.
+//! `GET /v1/audit/verify` verifies that everything this node stores and serves derives from events validly signed by
+//! their authors.
 //!
-//! The answer consists of JSON lines: `PROGRESS` once a second, `FINDING` for each problem, and `DONE` at the
-//! end. The client can stop the examination by closing the connection. The owner's thread reads the log in
-//! small steps. Another thread checks signatures and executes documents. One examination runs at a time.
+//! The response is a stream of JSON lines: `PROGRESS` once a second, `FINDING` for each problem, and `DONE` at the end.
+//! Closing the connection cancels the verification. The writer thread reads the log in small steps, while a blocking
+//! thread checks signatures and replays documents. Only one verification runs at a time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,17 +25,17 @@ use crate::http::request;
 use crate::threads::blocking;
 use crate::{Api, StatusError, node_of};
 
-/// Interval between two lines about progress.
+/// Interval between `PROGRESS` lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 struct ExamineQuery {
-    /// Limits the examination to scopes whose text begins with this prefix, such as `sites/acme/`.
+    /// Prefix that scope names must have, such as `sites/acme/`.
     #[serde(default)]
     prefix: String,
 }
 
-/// Starts an examination of all scopes.
+/// Starts verifying all scopes that match the prefix, and streams the results.
 pub(crate) async fn verify(State(api): State<Api>, uri: Uri) -> Result<Response, StatusError> {
     let ExamineQuery { prefix } = request::query(&uri)?;
     let permit = Arc::clone(&api.0.examinations).try_acquire_owned().map_err(|_| {
@@ -72,7 +72,7 @@ struct Run {
     scopes: VecDeque<Scope>,
     scopes_total: usize,
     under_way: Option<Examination>,
-    /// Counts of the finished scopes.
+    /// Totals over the scopes that have been verified.
     counts: ExaminedCounts,
     findings: u64,
     lines: VecDeque<Bytes>,

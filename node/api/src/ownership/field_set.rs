@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
-/// Key that marks a field of a set that has further fields below it.
+/// `FieldsV1` key that marks a field as a member when it also has members below it.
 const SELF: &str = ".";
 
 /// A set of fields, as a tree of path elements.
@@ -19,12 +19,12 @@ pub(crate) struct FieldSet {
 }
 
 impl FieldSet {
-    /// Makes a set of the field at its root, if that field is a member.
+    /// Creates a set that contains only the root, or is empty if `is_member` is false.
     pub(super) fn at_root(is_member: bool) -> Self {
         Self { is_member, below: BTreeMap::new() }
     }
 
-    /// Makes a set of the field at its root, and of the members at and below some elements.
+    /// Creates a set that contains the root and the given subtrees.
     pub(super) fn with_root(below: BTreeMap<String, Self>) -> Self {
         Self { is_member: true, below }
     }
@@ -108,7 +108,7 @@ impl FieldSet {
         }
     }
 
-    /// Returns the paths of all members, as errors name them: `.spec.values.port`.
+    /// Returns the paths of all members as error messages show them: `.spec.values.port`.
     pub(super) fn paths(&self) -> Vec<String> {
         let mut paths = vec![];
         self.collect_paths("", &mut paths);

@@ -1,7 +1,7 @@
-//! Short texts of field owners, as a node stores them with a resource.
+//! Compact stored encoding of field ownership.
 //!
-//! Most resources have one manager for nearly all fields. Its text says `all`, or `rest` for the fields that
-//! no other manager owns. So a small change writes a small text.
+//! Most resources have one manager for nearly all fields. Its set is encoded as `all`, or as `rest` for the fields that
+//! no other manager owns, so a small change to a resource does not rewrite a large field set.
 
 use std::cell::OnceCell;
 
@@ -11,13 +11,13 @@ use super::field_set::FieldSet;
 use super::structure::{Shape, every_field, field, fields_below};
 use super::{Manager, Operation, Owned, Ownership, unowned};
 
-/// Text for all fields of the resource.
+/// Encoding of the set of all fields of the resource.
 const ALL: &str = "all";
-/// Text for the fields that no other manager owns.
+/// Encoding of the set of fields that no other manager owns.
 const REST: &str = "rest";
 
 impl Ownership {
-    /// Returns a text for each manager, beside a text that names the manager alone.
+    /// Encodes each manager as a pair of strings: its identity, and its whole entry.
     pub(crate) fn to_texts(&self, resource: &Value) -> Vec<(String, String)> {
         let largest = self.0.iter().max_by_key(|(_, owned)| owned.fields.len());
         let largest = largest.map(|(manager, _)| manager);
@@ -43,9 +43,9 @@ impl Ownership {
         self.0.iter().map(text).collect()
     }
 
-    /// Parses the texts of all managers. It leaves out what a newer version may have written.
+    /// Decodes the entries of all managers, skipping any that it cannot parse, such as those of a newer release.
     ///
-    /// `metadata` stands for that of the resource, in the form that clients see.
+    /// `metadata` replaces the resource's own, and must be in the form that clients see.
     pub(crate) fn from_texts<'a>(
         texts: impl Iterator<Item = &'a str>,
         resource: &Value,

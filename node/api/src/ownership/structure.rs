@@ -1,6 +1,6 @@
-//! Fields of resources: how resources compare, merge and lose fields, field by field.
+//! Field-level comparison, merging and removal for server-side apply.
 //!
-//! Maps merge, and lists are one field each. Only finalizers and owner references merge by element, as in
+//! Maps merge by key, and lists are atomic, except that finalizers and owner references merge by element, as in
 //! Kubernetes. The functions are pure.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,29 +10,29 @@ use serde_json::{Map, Value, json};
 
 use super::field_set::FieldSet;
 
-/// How the fields below a place merge.
+/// Merge strategy of a value, determined by its position in a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
     /// The whole resource.
     Resource,
     /// The metadata of the resource.
     Metadata,
-    /// The spec, whose fields the schema names.
+    /// The spec, whose fields the schema declares.
     Spec,
-    /// A selector, whose fields the schema names too.
+    /// A selector, whose fields the schema also declares.
     Selector,
-    /// Free content: its maps merge, and its lists do not.
+    /// Schemaless content: its maps merge by key, and its lists are atomic.
     Free,
-    /// A list of texts that merge as a set.
+    /// A list of strings that merges as a set.
     Texts,
-    /// A list of maps, each named by its `uid`.
+    /// A list of maps, keyed by `uid`.
     Owners,
-    /// One field, whatever it holds.
+    /// An atomic value.
     Whole,
 }
 
 impl Shape {
-    /// Returns the shape below an element, and whether the schema names the element.
+    /// Returns the merge strategy of a child element, and whether the schema declares that element.
     pub(super) fn below(self, element: &str) -> (Self, bool) {
         match (self, element) {
             (Self::Resource, "f:metadata") => (Self::Metadata, true),
@@ -56,7 +56,7 @@ pub(super) struct Comparison {
     pub(super) changed: FieldSet,
 }
 
-/// Compares two values at a place. `None` is an absent value.
+/// Compares two values that have the merge strategy `shape`. `None` is an absent value.
 pub(super) fn compare(before: Option<&Value>, after: Option<&Value>, shape: Shape) -> Comparison {
     let is_changed = match (before, after) {
         (Some(before), Some(after)) if before == after => return Comparison::default(),
@@ -87,7 +87,7 @@ pub(super) fn compare(before: Option<&Value>, after: Option<&Value>, shape: Shap
 }
 
 impl Comparison {
-    /// Adds the differences below an element of a place with this shape.
+    /// Adds the differences in the child `element` of a value with the merge strategy `shape`.
     fn take(&mut self, element: String, before: Option<&Value>, after: Option<&Value>, shape: Shape) {
         let below = compare(before, after, shape.below(&element).0);
         self.removed.put(element.clone(), below.removed);
@@ -95,7 +95,7 @@ impl Comparison {
     }
 }
 
-/// Returns the fields that a manager owns after it created a value: the value, and all its parts.
+/// Returns the fields that a manager owns after creating a value: the value and all its descendants.
 pub(super) fn every_field(value: &Value, shape: Shape) -> FieldSet {
     let branch = |element: String, part| {
         let fields = every_field(part, shape.below(&element).0);
@@ -115,10 +115,9 @@ pub(super) fn field(key: &str) -> String {
     element + key
 }
 
-/// Returns the fields that a manager owns after it applied a value.
+/// Returns the fields that a manager owns after applying a value.
 ///
-/// A map that the schema names belongs to nobody, unless it is empty. So two managers can apply different
-/// labels.
+/// A map that the schema declares has no owner unless it is empty, so two managers can apply different labels.
 pub(super) fn fields_of(value: &Value, shape: Shape) -> FieldSet {
     let mut fields = FieldSet::default();
     for (element, value) in parts(value, shape) {
@@ -128,7 +127,7 @@ pub(super) fn fields_of(value: &Value, shape: Shape) -> FieldSet {
     fields
 }
 
-/// Returns what [`fields_of`] has at and below one element of a place.
+/// Returns the part of [`fields_of`] at and below one child element.
 pub(super) fn fields_below(element: &str, value: &Value, shape: Shape) -> FieldSet {
     let (below, is_named) = shape.below(element);
     let mut fields = fields_of(value, below);
@@ -137,7 +136,7 @@ pub(super) fn fields_below(element: &str, value: &Value, shape: Shape) -> FieldS
     fields
 }
 
-/// Adds the maps that the schema names, if the set has members below them.
+/// Adds the maps that the schema declares to a set that has members below them.
 pub(super) fn with_named(fields: &FieldSet, shape: Shape) -> FieldSet {
     let mut named = FieldSet::at_root(fields.has_root());
     for (element, fields) in fields.branches() {
@@ -147,7 +146,7 @@ pub(super) fn with_named(fields: &FieldSet, shape: Shape) -> FieldSet {
     named
 }
 
-/// Lays an applied configuration over a resource.
+/// Merges an applied configuration into a live resource.
 pub(super) fn merged(live: &Value, config: &Value, shape: Shape) -> Value {
     if !merges(live, config, shape) {
         return config.clone();

@@ -1,4 +1,4 @@
-//! Tests of ownership: examples of Kubernetes, and a naive model beside random writes.
+//! Tests of field ownership: examples from Kubernetes, and random writes checked against a reference model.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +55,7 @@ fn two_managers_share_equal_values_and_conflict_over_others() {
     let live = apply(&mut owners, &live, &other, "two", true).unwrap();
     assert_eq!(live["spec"]["values"]["port"], 2);
     assert_eq!(fields(&owners, "one"), json!({"f:spec": {"f:values": {"f:list": {}}}}));
-    // A field that its only manager gives up goes away. The map itself is shared.
+    // A field that its only manager stops applying is removed. The map itself is shared.
     let live = apply(&mut owners, &live, &profile(json!({"host": "x"})), "two", false).unwrap();
     assert_eq!(live["spec"]["values"], json!({"list": [1], "host": "x"}));
 }
@@ -121,11 +121,11 @@ fn few_managers_of_updates_are_kept() {
     assert!(fields(&owners, ANCIENT)["f:spec"]["f:values"]["f:k05"].is_object());
 }
 
-/// Value of a map in the naive model.
+/// Value that represents a map in the reference model.
 const MAP: u8 = 9;
 
-/// The rules in a few lines: who owns a path, and what stands there. A map is a path like any other, and takes
-/// along what it holds.
+/// Reference model of ownership: the owners and the value of each path. A map is a path like any other, and removing it
+/// removes its contents.
 #[derive(Debug, Default, Clone)]
 struct Naive {
     values: BTreeMap<String, u8>,
@@ -151,7 +151,7 @@ impl Naive {
         }
     }
 
-    /// Returns the paths in conflict; then nothing changes.
+    /// Applies values, or returns the conflicting paths and changes nothing.
     fn apply(&mut self, wanted: &BTreeMap<String, u8>, manager: u8, is_forced: bool) -> BTreeSet<String> {
         let own = (true, manager);
         let is_of_others = |path: &String| {
@@ -206,7 +206,7 @@ fn flat(resource: &Value) -> BTreeMap<String, u8> {
     flat
 }
 
-/// Makes values in two maps, with the maps themselves.
+/// Generates values in two maps, including the maps themselves.
 fn some_values() -> impl Strategy<Value = BTreeMap<String, u8>> {
     proptest::collection::btree_map("[ab]\\.[xyz]", 0_u8..3, 0..5).prop_map(|mut values| {
         let maps: Vec<String> = values.keys().map(|path| path[..1].to_owned()).collect();
@@ -249,7 +249,7 @@ proptest! {
                 }
             }
             prop_assert_eq!(flat(&live), model.values.clone());
-            // What is stored and what clients see hold the same.
+            // The stored and the served form encode the same ownership.
             let texts = owners.to_texts(&live);
             let stored = Ownership::from_texts(texts.iter().map(|(_, text)| text.as_str()), &live, &live["metadata"]);
             prop_assert_eq!(&stored, &owners);

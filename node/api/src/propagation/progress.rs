@@ -1,11 +1,11 @@
-//! `GET /v1/progress` returns the progress of recent changes, from all reachable hubs.
+//! `GET /v1/progress` reports how far recent changes have propagated, using all reachable hubs.
 //!
-//! A change is one write to a document of operators. The node knows the newest [`RECENT_MAX`]. After
-//! a start, it knows the last change of that many documents.
+//! A change is one write to a document of a kind that operators manage. The node tracks the newest [`RECENT_MAX`];
+//! after a restart it starts with the last change of that many documents.
 //!
-//! A site holds a change once a hub knows that it is durable there. It has applied the change when it also
-//! reports that it runs its desired configuration. Sites that only an unreachable hub could report count as
-//! unknown, never as done.
+//! A change counts as durable at a site once a hub knows that the site has stored it, and as applied when the site also
+//! reports that it runs its desired configuration. Sites that only an unreachable hub could report on count as unknown,
+//! never as done.
 
 pub(crate) mod activity;
 
@@ -36,13 +36,13 @@ use crate::http::status_error::StatusError;
 use crate::kubernetes::selector::LabelSelector;
 use crate::{Api, Caller};
 
-/// Number of recent changes that clients can ask for without naming them.
+/// Number of most recent changes that a node tracks for progress reports.
 pub const RECENT_MAX: usize = 256;
-/// Default number of changes in an answer.
+/// Default number of changes per response.
 const SHOWN: usize = 10;
-/// Time for which an answer about recent changes is cached, in milliseconds.
+/// Time for which the progress of recent changes is cached, in milliseconds.
 const KEPT_MS: u64 = 1_000;
-/// Kinds that operators write, without enrolments.
+/// Kinds that operators write, excluding enrolments of site nodes.
 const OPERATORS: [Kind; 9] = [
     Kind::Hub,
     Kind::Revocation,
@@ -55,7 +55,7 @@ const OPERATORS: [Kind; 9] = [
     Kind::Release,
 ];
 
-/// The newest changes, newest first, and the last answer about them.
+/// The most recent changes, newest first, and their cached progress.
 #[derive(Default)]
 pub(crate) struct Recent {
     follower: Follower,
@@ -63,17 +63,17 @@ pub(crate) struct Recent {
     told: Option<(u64, Arc<Vec<Progress>>)>,
 }
 
-/// Progress of one change.
+/// Propagation progress of one change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Progress {
     event: Arc<Event>,
-    /// Counts by region; the empty name stands for all sites.
+    /// Site counts by region. The empty name is the total over all regions.
     regions: BTreeMap<String, Count>,
-    /// Hubs that gave no answer.
+    /// Hubs that did not respond.
     silent: Vec<String>,
 }
 
-/// Numbers of sites.
+/// Numbers of sites at each stage of a change's propagation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Count {
     interested: usize,
@@ -143,13 +143,13 @@ async fn one(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Resu
 }
 
 impl Api {
-    /// Returns the progress of the newest changes, newest first, at most [`RECENT_MAX`].
+    /// Returns the progress of up to `limit` recent changes (at most [`RECENT_MAX`]), newest first.
     ///
-    /// Each has `event`, `kind`, `namespace`, `name`, `by`, `reason`, `time` and `ageMs`. The fields
-    /// `interested`, `durable`, `applied` and `unknown` count sites; `regions` has these counts by region.
-    /// `silent` names the hubs that gave no answer.
+    /// Each has `event`, `kind`, `namespace`, `name`, `by`, `reason`, `time` and `ageMs`. The fields `interested`,
+    /// `durable`, `applied` and `unknown` count sites, and `regions` has these counts by region. `silent` lists the
+    /// hubs that did not respond.
     ///
-    /// It asks every other hub once, unless it did so within the last second.
+    /// It queries every other hub once, unless the result is cached from the last second.
     pub async fn progress(&self, limit: usize) -> Result<Vec<Value>, StatusError> {
         let now_ms = self.now_ms();
         let progress = self.recent_progress(limit).await?;
@@ -186,7 +186,7 @@ impl Api {
         Ok(told)
     }
 
-    /// Returns one of the newest changes, by the start of its id.
+    /// Finds a recent change by event id prefix.
     pub(crate) async fn recent_event(&self, prefix: &str) -> Result<Option<HistoryEntry>, StatusError> {
         let entries = self.recent_changes().await?;
         Ok(entries.into_iter().find(|entry| entry.event.id().to_string().starts_with(prefix)))
@@ -260,7 +260,8 @@ impl Api {
 }
 
 impl Recent {
-    /// Returns the newest changes of operators. After a start, the node knows the last change of each document.
+    /// Updates and returns the most recent changes by operators. After a restart, only the last change of each document
+    /// is known.
     fn changes(&mut self, held: &Held) -> Result<Vec<HistoryEntry>, StoreError> {
         let mut follower = self.follower;
         let of_operators =
@@ -278,7 +279,8 @@ impl Recent {
         let mut entries = Vec::new();
         for (position, document) in places.drain(places.len().saturating_sub(RECENT_MAX)..) {
             let found = held.write_at(&document.scope(), position)?;
-            // Documents can also change by re-execution, after events of other documents.
+            // Replay triggered by another document's event can also change a document, so check that the event is its
+            // own.
             let is_of = |entry: &HistoryEntry| entry.event.header().document == document;
             entries.extend(found.filter(|entry| is_of(entry) && entry.effect.is_effective()));
         }
@@ -289,7 +291,7 @@ impl Recent {
     }
 }
 
-/// Reports of hubs about one site.
+/// What all hubs report about one site, with one bit per queried event.
 #[derive(Default)]
 struct Heard {
     wants: Bits,
@@ -297,7 +299,7 @@ struct Heard {
     connected: bool,
 }
 
-/// Counts the selected sites that each event concerns.
+/// Counts, for each event, the propagation stages of the sites that it affects and that match `selector`.
 async fn count(
     api: &Api,
     events: Vec<Arc<Event>>,
@@ -356,7 +358,8 @@ async fn count(
     Ok(events.into_iter().zip(counts).map(progress).collect())
 }
 
-/// Returns whether a change in a scope concerns a site. Only the site's hub knows which apps the site wants.
+/// Returns whether a change in `scope` is replicated to a site. For the catalog this depends on `wants`, because only
+/// the site's hub knows which apps it is interested in.
 fn concerns(scope: &Scope, site: &(String, String), wants: bool) -> bool {
     match scope.kind() {
         ScopeKind::Fleet => true,

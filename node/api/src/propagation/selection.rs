@@ -1,6 +1,7 @@
-//! The sites that a change of a profile, or of an override with a selector, is for.
+//! Determines which sites a change to a profile, or to an override with a selector, affects.
 //!
-//! Every site of the namespace gets such a change. Only those matter that it selects, or selected before.
+//! Such a change is replicated to every site of the namespace, but matters only to those that the resource selects now
+//! or selected before.
 
 use driftless_core::document::DELETED_PATH;
 use driftless_core::event::{Event, Operation};
@@ -14,17 +15,17 @@ use serde_json::Value;
 use crate::fleet::resolved_site::Resolved;
 use crate::history::provenance::is_related;
 
-/// The paths that decide which sites a resource is for.
+/// Paths that determine which sites a resource selects.
 const DECIDING: [&str; 2] = ["/spec/selector", "/spec/lifecycle"];
 
-/// A resource's spec now, and before a change of whom it selects.
+/// A resource's current spec, plus its previous one if the change altered which sites it selects.
 pub(super) struct Selection {
     document: Document,
     specs: Vec<Value>,
 }
 
 impl Selection {
-    /// Returns `None` for a change that is for all sites of its scope.
+    /// Returns the selection of an event, or `None` if it may affect all sites of its scope.
     pub(super) fn of(held: &Held, event: &Event) -> Result<Option<Self>, StoreError> {
         let document = event.header().document.clone();
         let changes = |is: &dyn Fn(&str) -> bool| event.operations().iter().map(Operation::path).any(is);
@@ -48,7 +49,7 @@ impl Selection {
         Ok(Some(Self { specs: views.iter().map(|view| view.resource["spec"].clone()).collect(), document }))
     }
 
-    /// Returns a test of sites.
+    /// Returns a predicate for whether the change may affect a site.
     pub(super) fn test(&self) -> impl Fn(&Resolved) -> bool {
         let (name, is_profile) = (self.document.name(), self.document.kind() == Kind::Profile);
         let reach = |spec| if is_profile { Reach::of_profile(spec) } else { Reach::of_override(name, spec) };

@@ -1,10 +1,10 @@
-//! `GET /v1/trace/…` shows the way of a change, hop by hop, and the reason why it stopped.
+//! `GET /v1/trace/…` traces the propagation of a change hop by hop, with the reason wherever it stopped.
 //!
-//! `/v1/trace/{event}` traces an event. `/v1/trace/{kind}/{namespace}/{name}` traces the last effective event
-//! of a document. `?site=` limits the answer to one site.
+//! `/v1/trace/{event}` traces an event, and `/v1/trace/{kind}/{namespace}/{name}` the last effective event of a
+//! document. `?site=` limits the response to one site.
 //!
-//! Each hub reports the deliveries to its own peers. If a site holds the event, its resolution and its own
-//! report show the effect. Nothing is guessed: a state that only an unreachable hub knows is `Unknown`.
+//! Each hub reports the deliveries to its own peers. For a site that has stored the event, its resolution and its own
+//! report show the effect. Nothing is inferred: a state that only an unreachable hub knows is `Unknown`.
 
 mod outcome;
 mod subject;
@@ -41,7 +41,7 @@ pub use subject::ChangeName;
 pub use subject::node_of;
 pub(crate) use subject::{Subject, find, find_readable, void};
 
-/// Maximum number of sites in one answer. Sites that lack something come first.
+/// Maximum number of sites per response. Sites that have not applied the change come first.
 const SITES_SHOWN_MAX: usize = 256;
 
 type Answer = Result<Json<Value>, StatusError>;
@@ -99,14 +99,14 @@ async fn answer(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> A
 }
 
 impl Api {
-    /// Traces a change at this node, at each other hub, and at one or all of the concerned sites.
+    /// Traces a change at this node, at every other hub, and at one or all of the affected sites.
     ///
-    /// `namespace` is the site's namespace; the default is that of the change. The result is `{event, kind,
-    /// namespace, name, by, reason, time, author, effect, hubs, sites, counts, reasons, leftOut}`. Each hub
-    /// and site has `state`, `reason` and `message`, and `since`, `behindEvents` and `behindBytes` where they
-    /// are known. `reasons` counts all sites by state and reason.
+    /// `namespace` is that of `site`, and defaults to the change's. The result is `{event, kind, namespace, name, by,
+    /// reason, time, author, effect, hubs, sites, counts, reasons,
+    /// leftOut}`. Each hub and site has `state`, `reason` and `message`, plus `since`, `behindEvents` and `behindBytes` where known. `reasons`
+    /// counts all sites by state and reason.
     ///
-    /// It asks every other hub of the fleet once, and waits at most three seconds for each.
+    /// It queries every other hub once, waiting at most three seconds for each.
     pub async fn trace(
         &self,
         change: &ChangeName,
@@ -118,7 +118,7 @@ impl Api {
         self.trace_subject(&subject, only).await
     }
 
-    /// Returns the site in question. Its namespace is that of the change by default.
+    /// Returns the namespace and name of the requested site. The namespace defaults to that of the change.
     fn site_asked(&self, subject: &Subject, namespace: Option<&str>, site: &str) -> (String, String) {
         let own = subject.document().namespace();
         let own = if own.is_empty() { self.local().namespace.as_str() } else { own };
@@ -206,7 +206,7 @@ impl Api {
         }
     }
 
-    /// Returns the sites that a scope concerns, or the requested one.
+    /// Returns the sites that replicate `scope`, or only the requested one.
     async fn concerned(
         &self,
         scope: &Scope,
@@ -217,7 +217,7 @@ impl Api {
         self.read(move |held| concerned(held, &scope, only.or(local))).await
     }
 
-    /// Adds the effect at each site that durably holds the change.
+    /// Adds the effect of the change at each site that has stored it durably.
     async fn with_outcomes(
         &self,
         subject: &Subject,
@@ -350,7 +350,7 @@ impl SiteTrace {
     }
 }
 
-/// The sites that a change concerns, and those of them that ever had a node.
+/// Sites that a change is replicated to, and the sites that have an enrolled node.
 struct Concerned {
     sites: Vec<Document>,
     enrolled: BTreeSet<Document>,
@@ -382,7 +382,7 @@ fn document_of_site(namespace: &str, site: &str) -> Vec<Document> {
     Document::new(Kind::Site, namespace, site).into_iter().collect()
 }
 
-/// Describes the change itself.
+/// Renders the traced event's own metadata as JSON.
 pub(crate) fn subject_json(subject: &Subject) -> Value {
     let header = subject.event.header();
     let document = subject.document();

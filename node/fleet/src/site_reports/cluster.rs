@@ -1,4 +1,4 @@
-//! What `driftless cluster` tells its edge about the site's cluster.
+//! Reports about a site's Kubernetes cluster, which the `driftless cluster` process sends to its edge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,110 +7,111 @@ use serde_json::Value;
 
 use crate::drift::Mode;
 
-/// Name under which a report lists the whole objects of profiles and overrides. No app can have it.
+/// Pseudo app name under which a report lists the Kubernetes objects that profiles and overrides define directly. It is
+/// not a valid app name, so it cannot collide with one.
 pub const OBJECTS: &str = "Objects";
 
-/// One report.
+/// Report from the `driftless cluster` process to its edge.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
-    /// The part that the site's status shows.
+    /// Cluster status that the edge publishes in the site's status.
     pub status: Status,
-    /// The fields that differ from what was applied.
+    /// Fields whose live value differs from the applied one.
     pub drift: Vec<Drifted>,
-    /// The fields that were restored since the last report that the edge took.
+    /// Drifted fields that were restored since the last report that the edge accepted.
     pub restored: Vec<Drifted>,
-    /// Whether the process has stopped restoring an object.
+    /// Whether the process has stopped restoring an object because another writer keeps changing it.
     pub is_fighting: bool,
-    /// The cluster's Nodes, without the fields that change by themselves.
+    /// The cluster's Node objects, without volatile fields.
     pub nodes: Option<Vec<Value>>,
 }
 
-/// The state of a cluster.
+/// Status of a site's Kubernetes cluster, as one node's `driftless cluster` process reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
-    /// The hash of the goal that the apps refer to.
+    /// Hash of the desired cluster state that the statuses in `apps` refer to.
     pub goal: String,
-    /// What the process does.
+    /// State of the reporting process.
     pub state: State,
     /// The reason for a state other than `Active`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// The apps by name. Only the holder of the Lease has any.
+    /// Status of each app, by name. Empty unless this process holds the leader-election Lease.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub apps: BTreeMap<String, AppStatus>,
-    /// The Secrets that apps need and the site lacks, as `NAMESPACE/NAME`.
+    /// Secrets that apps require but the site lacks, as `NAMESPACE/NAME`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub missing_secrets: BTreeSet<String>,
-    /// Patches without an object, and objects that pruning leaves.
+    /// Warnings about patches that match no object, and about objects that pruning leaves in place.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub warnings: BTreeSet<String>,
 }
 
-/// What the process of one node does.
+/// State of one node's `driftless cluster` process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// It has no goal yet, or has not reached the cluster yet.
+    /// The process has not received a desired cluster state or reached the cluster yet.
     #[default]
     Starting,
-    /// It holds the Lease.
+    /// The process holds the leader-election Lease and reconciles the cluster.
     Active,
-    /// Another node holds the Lease.
+    /// Another node of the site holds the leader-election Lease.
     Standby,
-    /// Its node knows less than the one that last changed the cluster.
+    /// This node's replica is behind that of the node that last changed the cluster.
     Behind,
-    /// The cluster does not answer, or refuses the credential.
+    /// The Kubernetes API server does not respond, or rejects the credential.
     Unreachable,
-    /// The edge does not hear from it.
+    /// The edge receives no reports from the process.
     NotRunning,
 }
 
-/// The state of one app.
+/// Status of one app in a site's cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AppStatus {
-    /// The version that it should run.
+    /// Desired version of the app.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub version: String,
-    /// Whether it works.
+    /// Readiness of the app.
     pub state: Readiness,
-    /// Whether the cluster has all its objects, and its hooks have run.
+    /// Whether all of the app's objects have been applied and its hooks have run.
     pub is_applied: bool,
-    /// The reason in one word, unless it is ready.
+    /// One-word reason why the app is not ready; empty if it is ready.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The object, and what is the matter with it.
+    /// Message that names the affected Kubernetes object and its problem.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
 
-/// Whether an app or an object works, best first.
+/// Readiness of an app or a Kubernetes object, ordered from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Readiness {
-    /// It works.
+    /// The app or object is ready.
     #[default]
     Ready,
-    /// It may still become ready by itself.
+    /// Not ready yet, but may become ready without intervention.
     Progressing,
-    /// It needs a person, or another release.
+    /// Will not become ready without an operator's intervention or another release.
     Failed,
 }
 
-/// A field of an object that is not as it was applied.
+/// Field of a Kubernetes object whose live value differs from the applied one.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Drifted {
-    /// The object's key, and then the keys of the field. The key alone stands for a missing object.
+    /// The object's key, followed by the path of the field. The key alone means that the object is missing.
     pub path: Vec<String>,
-    /// The value that was applied. Secrets and whole objects show none.
+    /// Applied value. Omitted for Secrets and for whole objects.
     pub desired: Option<Value>,
-    /// The value that is there.
+    /// Live value in the cluster.
     pub observed: Option<Value>,
-    /// Whether the report leaves the values out.
+    /// Whether the values are redacted from the report.
     pub is_hidden: bool,
     /// The field manager that wrote the value, if the object names one.
     pub manager: String,
-    /// The mode that profiles give the field.
+    /// Drift mode that profiles configure for the field.
     pub mode: Mode,
 }

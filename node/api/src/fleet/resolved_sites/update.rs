@@ -20,24 +20,25 @@ use super::{EverySite, FEW_SITES, Known};
 use crate::fleet::resolved_site::{Outcome, Resolved};
 use crate::threads::Threads;
 
-/// What it takes to bring the sites of a namespace up to date.
+/// Input for one incremental update of a namespace's resolved sites.
 pub(super) struct Update {
     known: EverySite,
     then: Arc<NamespaceInputs>,
     now: Arc<NamespaceInputs>,
     facts: SitesFacts,
-    /// The damaged documents of the namespace, which `now` and `facts` lack.
+    /// Damaged documents of the namespace, which are missing from `new_inputs` and `facts`.
     damaged: BTreeSet<Document>,
-    /// The objects that changed.
+    /// Profiles, overrides and catalog documents that changed.
     objects: Vec<Document>,
-    /// Whether each changed object applies to the sites to which it did. Sites that were alike then stay so.
+    /// Whether every changed object still selects the same sites. If so, sites that shared a resolution still share
+    /// one.
     keeps_sites: bool,
     /// The sites that may be affected; `None` for all.
     sites: Option<BTreeSet<Document>>,
 }
 
 impl Update {
-    /// `changed` names the sites whose facts changed. With `None`, any site may have changed.
+    /// Plans an update. `changed` lists the sites whose own documents changed; `None` means that any may have.
     pub(super) fn new(
         known: &Known,
         now: Arc<NamespaceInputs>,
@@ -63,12 +64,12 @@ impl Update {
         }
     }
 
-    /// Returns the number of sites to look at.
+    /// Returns the number of sites that the update must check.
     pub(super) fn sites(&self) -> usize {
         self.sites.as_ref().map_or(self.facts.len().max(self.known.len()), BTreeSet::len)
     }
 
-    /// Resolves the affected sites. A site that is gone has no resolution.
+    /// Re-resolves the affected sites. A deleted site is returned with `None`.
     pub(super) fn run(self, threads: &Threads) -> Vec<(Document, Option<Arc<Resolved>>)> {
         let sites: Vec<&Document> = match &self.sites {
             Some(sites) => sites.iter().collect(),
@@ -79,12 +80,12 @@ impl Update {
                 .collect(),
         };
         let reaches = Reaches::of(&self.then, &self.now, &self.objects);
-        // Most reports need no resolution, and so no selector.
+        // Built lazily, because most site reports require no resolution and hence no selector matching.
         let many = std::sync::OnceLock::new();
         let is_short = sites.len() <= FEW_SITES;
         let parts = threads.spread(&sites, |sites| {
             let mut alike = BTreeMap::new();
-            // New outcomes, by the place in memory of the shared outcome that each replaces.
+            // New summaries, keyed by the address of the shared summary that each replaces.
             let mut replaced: BTreeMap<*const Outcome, Arc<Outcome>> = BTreeMap::new();
             let mut resolve = |facts, known: Option<&Arc<Resolved>>| {
                 let before = known.filter(|_| self.keeps_sites).map(|known| Arc::as_ptr(&known.outcome));
@@ -94,7 +95,7 @@ impl Update {
                 let inputs = match known
                     .filter(|known| is_short && self.keeps_sites && known.outcome.failed.is_none())
                 {
-                    // The site's profiles are known, so their selectors are the only ones to read.
+                    // The site's profiles are already known, so only their selectors need evaluating.
                     Some(known) => {
                         let mut inputs = self.now.inputs(facts);
                         inputs

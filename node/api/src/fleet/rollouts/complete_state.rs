@@ -1,7 +1,8 @@
-//! Keeps rollouts going while a hub holds the unfinished transfer of a hub that has vanished.
+//! Keeps rollouts progressing while this hub stores provisional events from an interrupted transfer by a hub that has
+//! since disappeared.
 //!
-//! Sites resolve without those provisional events, so they never report the hash that this hub computes with them. The
-//! coordinator therefore compares their reports with the last complete state.
+//! Sites resolve without those events, so they never report the configuration hash that this hub computes with them.
+//! The coordinator therefore compares their reports with the last complete state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::threads::blocking;
 
 /// Returns `latest`, or the same sites resolved from the last complete state if the namespace's catch-up has stalled.
 ///
-/// A rollout whose own document has provisional events keeps `latest` and waits, because sites may not know its wave.
+/// If the rollout's subject (`moving`) itself has provisional events, this returns `latest` and the rollout waits,
+/// because sites may not have received its current wave.
 pub(super) async fn unless_stalled(
     api: &Api,
     moving: &Document,

@@ -1,4 +1,4 @@
-//! The task of a hub that carries rollouts out. It sleeps while none is open and nothing is written.
+//! Background task with which a hub drives rollouts. It sleeps while no rollout is open and nothing is written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,13 +18,13 @@ use crate::fleet::resolved_site::DOCUMENT_DAMAGED;
 use crate::http::status_error::StatusError;
 use crate::write::check_may_write;
 
-/// Shortest pause between two rounds. A longer round is followed by a pause of its own length.
+/// Minimum pause between two reconcile rounds. A longer round is followed by a pause of equal length, up to `RETRY`.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Interval of rounds while nothing is written. Presence and soak times change without a write.
+/// Interval between rounds while nothing is written, needed because presence and soak times change without a write.
 const BEAT: Duration = Duration::from_millis(500);
 /// Pause after a round that failed.
 const RETRY: Duration = Duration::from_secs(2);
-/// Time that sites get to connect to a hub that has started, before a rollout skips them as offline.
+/// Grace period after a hub starts in which sites can reconnect before a rollout skips them as offline.
 const RECONNECT_MS: u64 = 10_000;
 
 struct Task {
@@ -32,16 +32,16 @@ struct Task {
     by: String,
     started: Instant,
     follower: Follower,
-    /// Rollouts whose documents changed since the hub last followed them.
+    /// Rollouts whose documents have changed since the hub last reconciled them.
     changed: BTreeSet<Document>,
-    /// Rollouts that are not over.
+    /// Coordinator state of each unfinished rollout.
     open: BTreeMap<Document, Coordinator>,
-    /// Log position at the start of the hub.
+    /// Log position at which the hub started.
     first_position: u64,
 }
 
 impl Api {
-    /// Carries rollouts out until the node stops. A hub runs this once; `by` is its name in histories.
+    /// Drives rollouts until the node stops. A hub calls this once; `by` is the author name recorded in its events.
     pub async fn coordinate_rollouts(self, by: String) {
         let mut positions = self.backend().positions();
         let mut task = Task {
@@ -57,7 +57,7 @@ impl Api {
             let begun = Instant::now();
             positions.mark_unchanged();
             if let Err(error) = task.round().await {
-                tracing::warn!(%error, "a rollout cannot go on; the hub tries again");
+                tracing::warn!(%error, "rollout reconciliation failed; retrying");
                 sleep(RETRY).await;
                 positions.mark_changed();
             }
@@ -71,7 +71,7 @@ impl Api {
 }
 
 impl Task {
-    /// Gives each rollout a turn. The failure of one does not hold up the others.
+    /// Reconciles each open or changed rollout once. A failure of one does not block the others.
     async fn round(&mut self) -> Result<(), StatusError> {
         let mut follower = self.follower;
         let open = self.open.keys().cloned().collect();
@@ -86,7 +86,7 @@ impl Task {
         let due: BTreeSet<Document> = self.changed.iter().chain(self.open.keys()).cloned().collect();
         for document in due {
             self.open.entry(document.clone()).or_default();
-            // A hub that was restored or revoked says so in its status.
+            // A restored or revoked hub may not write, and already reports that in its status.
             if may_write.is_ok() {
                 outcome = outcome.and(self.turn(&document).await);
             }
@@ -158,9 +158,11 @@ impl Task {
     }
 }
 
-/// Returns why a decision must wait, given that it was made without the sites that a damaged document leaves unknown.
+/// Returns why `decision` must be deferred, given that it was made without the sites whose state a damaged document
+/// makes unknown.
 ///
-/// Waves go on with the evidence of the other sites. The finish reaches every site, so it needs to know them all.
+/// Waves may advance on the evidence of the remaining sites. Finishing affects every site, so it requires all of them
+/// to be known.
 fn wait_for_repair(
     damaged: &Document,
     decision: &Decision,
@@ -179,7 +181,7 @@ fn wait_for_repair(
     must_wait.then(|| Wait::new(DOCUMENT_DAMAGED, message))
 }
 
-/// Returns the rollouts that the latest changes may concern.
+/// Returns the rollouts that the changes since the follower's last position may affect.
 fn changed(
     api: &Api,
     held: &Held,

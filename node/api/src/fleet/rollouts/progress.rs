@@ -1,4 +1,4 @@
-//! The live progress of rollouts. Nodes count it from the reports of sites, and store none of it.
+//! Live progress of rollouts, computed from site reports on each request and never stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::http::request::SITES_NAMED_MAX;
 use crate::http::status_error::{StatusError, named};
 use crate::{Api, Caller};
 
-/// The states of sites. Each affected site has one.
+/// Rollout states of a site. Each affected site is in exactly one.
 const STATES: [&str; 9] = [
     "updated",
     "updating",
@@ -49,7 +49,7 @@ pub(crate) async fn of_one(
     Ok(api.warn_of_damage(&caller, Some(&namespace), Some(Kind::Site), Json(answer)))
 }
 
-/// Returns namespace, name, phase and wave of each rollout that is not over.
+/// Returns the namespace, name, phase and wave of each unfinished rollout.
 pub(crate) async fn open(api: &Api) -> Result<Vec<Value>, StatusError> {
     let names = api.read(|held| held.names(Kind::Rollout, None, &BTreeMap::new())).await?;
     let open = api.undamaged_views(names).await?.into_iter().filter_map(|view| {
@@ -106,7 +106,7 @@ fn counted(rollout: &Rollout, sites: &[Site<'_>]) -> Value {
     })
 }
 
-/// Returns what an operator should know besides the counts.
+/// Returns operator-facing notes on a rollout, such as its failure reason or an unreachable coordinator.
 async fn notes(api: &Api, rollout: &Rollout) -> Result<Vec<String>, StatusError> {
     let mut notes: Vec<String> =
         Some(rollout.said("failure")).filter(|why| !why.is_empty()).map(str::to_owned).into_iter().collect();

@@ -1,4 +1,4 @@
-//! The sites that an event concerns, and its denied writes, according to the current resolution.
+//! Determines which sites an event affects and which of its writes are denied, according to the current resolution.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::fleet::resolved_sites::every_site;
 use crate::http::status_error::StatusError;
 use crate::kubernetes::selector::LabelSelector;
 
-/// Resolved sites of some namespaces.
+/// Per-namespace index from documents to the sites that they affect.
 #[derive(Default)]
 pub(super) struct Concerns(BTreeMap<String, OfNamespace>);
 
@@ -30,11 +30,11 @@ struct OfNamespace {
     denied: BTreeMap<String, BTreeSet<DeniedWrite>>,
 }
 
-/// Pointer, path, and the profile that enforces it.
+/// Denied write: its JSON pointer in the override, its configuration path, and the profile that enforces the path.
 type DeniedWrite = (String, String, Option<String>);
 
 impl Concerns {
-    /// Resolves the sites of a namespace, unless that was done before.
+    /// Resolves and indexes the sites of a namespace, unless it is already indexed.
     pub(super) async fn learn(&mut self, api: &Api, namespace: &str) -> Result<(), StatusError> {
         if self.0.contains_key(namespace) {
             return Ok(());
@@ -60,8 +60,8 @@ impl Concerns {
         Ok(())
     }
 
-    /// Returns whether a document concerns a site with this name and these labels. A document that applies to
-    /// no site any more may have concerned any.
+    /// Returns whether a document affects a site that matches `site` and `labels`. A document that no longer applies to
+    /// any site always matches, because its former sites are unknown.
     pub(super) fn include(&self, document: &Document, site: Option<&str>, labels: &LabelSelector) -> bool {
         let Some(namespace) = self.0.get(document.namespace()) else { return false };
         let is_meant = |name: &str| {
@@ -75,7 +75,7 @@ impl Concerns {
         }
     }
 
-    /// Returns the sites that a document concerns, or `None` if that is not known.
+    /// Returns the sites that a document affects, or `None` if that is unknown.
     fn sites(&self, document: &Document) -> Option<BTreeSet<String>> {
         if let ScopeKind::Site { site, .. } | ScopeKind::Entries { collection: site, .. } =
             document.scope().kind()
@@ -117,11 +117,11 @@ impl Concerns {
     }
 }
 
-/// Converts a path of resolution to the pointer at which an override writes it.
+/// Converts a path in the resolved configuration to the JSON pointer at which an override writes it.
 fn pointer(path: &str) -> String {
     let Ok(parsed) = Path::parse(path) else { return "/spec".to_owned() };
     let keys = parsed.keys();
-    // The paths of variables and apps start at the spec. All others start at the objects or the values.
+    // Paths of variables and apps are relative to `/spec`, and all others to `/spec/objects` or `/spec/values`.
     let root = match keys.first().map(String::as_str) {
         Some("vars" | "apps") => "/spec",
         Some(key) if key.parse::<ObjectKey>().is_ok() => "/spec/objects",
@@ -134,6 +134,6 @@ fn is_related(a: &str, b: &str) -> bool {
     let below = |deep: &str, top: &str| {
         deep.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    // A deletion writes no particular path.
+    // The deletion of a document has an empty path, which is related to nothing.
     !a.is_empty() && (below(a, b) || below(b, a))
 }

@@ -1,8 +1,8 @@
-//! Takes back a whole command: all writes of one author that share a [`Batch`](driftless_core::event::Batch).
+//! Reverts a whole command: all writes by one author that share a [`Batch`](driftless_core::event::Batch).
 //!
-//! The node first plans every revert, and counts the sites that they change together. A missing right or an exceeded
-//! limit refuses them all. Then it writes them, the newest first, so that no resource refers to a deleted one for long.
-//! The node keeps no index of batches, and reads its logs once to find them.
+//! The node first plans every revert and counts the sites that they affect together. A missing permission or an
+//! exceeded limit rejects them all. It then writes them newest first, so that references to deleted resources are
+//! short-lived. Batches are not indexed, so finding the members costs one scan of the logs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::resolution::impact::{check_together, limits_in};
 use crate::write::{Wish, WriteRequest, reason_with};
 use crate::{Api, Caller};
 
-/// Reverts in one turn of the owner.
+/// Maximum number of reverts per command on the writer thread.
 const TURN_REVERTS: usize = 64;
 
 /// The revert of one write.
@@ -64,7 +64,7 @@ pub(super) async fn revert(
     Ok(json!({"items": items, "sites": sites, "dryRun": is_dry_run}))
 }
 
-/// Finds the effective writes of an event's batch, the newest first. An event without a batch stands alone.
+/// Finds the effective writes in an event's batch, newest first. An event without a batch is the only member.
 async fn members(api: &Api, named: Arc<Event>) -> Result<Vec<Arc<Event>>, StatusError> {
     let own = named.header();
     let is_member = |entry: &HistoryEntry| {
@@ -89,7 +89,7 @@ async fn members(api: &Api, named: Arc<Event>) -> Result<Vec<Arc<Event>>, Status
     Ok(found)
 }
 
-/// Takes the steps in turns. A step that the node refuses gets an item with `refused`, and the others go on.
+/// Executes the steps in chunks. A rejected step yields an item with `refused`, and does not stop the others.
 async fn run(api: &Api, steps: &[Step]) -> Result<Vec<Value>, StatusError> {
     let mut items = Vec::with_capacity(steps.len());
     for turn in steps.chunks(TURN_REVERTS) {
@@ -107,7 +107,7 @@ async fn run(api: &Api, steps: &[Step]) -> Result<Vec<Value>, StatusError> {
     Ok(items)
 }
 
-/// Turns a refusal into an item. A failure of the node itself ends the request.
+/// Converts a client error into a result item. A server error (5xx) is passed on and fails the request.
 fn refused(document: &Document, event: &Event, error: StatusError) -> Result<Value, StatusError> {
     let status = error.to_json();
     if status["code"].as_u64().is_none_or(|code| code >= 500) {
@@ -124,7 +124,8 @@ fn refused(document: &Document, event: &Event, error: StatusError) -> Result<Val
     }))
 }
 
-/// Forces the steps whose values only the batch itself has replaced. Returns whether there were any.
+/// Marks as forced the steps whose values were overwritten only by later writes of the same batch. Returns whether
+/// there were any.
 fn force_through_batch(steps: &mut [Step], items: &[Value]) -> bool {
     let mut later: BTreeMap<Document, Vec<Value>> = BTreeMap::new();
     let mut is_any = false;
@@ -139,7 +140,8 @@ fn force_through_batch(steps: &mut [Step], items: &[Value]) -> bool {
     is_any
 }
 
-/// Counts the sites that the planned items change, and checks the limits. The reasons record a permit.
+/// Counts the sites that the planned reverts affect, and enforces the limits. Permission to exceed a limit is recorded
+/// in each revert's reason.
 async fn count_sites(
     api: &Api,
     steps: &mut [Step],

@@ -1,6 +1,6 @@
-//! How long the API takes to answer, by route and status code.
+//! Request latency histograms, by method, route and status code.
 //!
-//! A label names the pattern of a route, never a path. So the number of series depends on no client.
+//! The route label is the route pattern, never the request path, so clients cannot inflate the cardinality.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -16,12 +16,13 @@ use crate::http::request::is_true;
 
 const NAME: &str = "driftless_api_request_duration_seconds";
 const HELP: &str = "Time until an answer begins. Watches and long polls are left out, because they wait.";
-/// Upper bounds of the buckets, in seconds. The two text formats would write whole numbers differently.
+/// Upper bounds of the buckets, in seconds. None is a whole number, which the two exposition formats would render
+/// differently.
 const BOUNDS: [f64; 6] = [0.005, 0.025, 0.1, 0.5, 2.5, 12.5];
-/// Method and route of a request that no route serves.
+/// Method and route label of a request that matches no route.
 const UNKNOWN: &str = "unknown";
 
-/// A request that is being answered.
+/// Timer of a request in flight.
 pub(crate) struct Timed {
     began: Instant,
     rule: Option<&'static Rule>,
@@ -29,7 +30,7 @@ pub(crate) struct Timed {
 }
 
 impl Timed {
-    /// Starts the clock of a request.
+    /// Starts timing a request.
     pub(crate) fn begin(request: &Request) -> Self {
         let route = request.extensions().get::<MatchedPath>();
         Self {
@@ -40,13 +41,13 @@ impl Timed {
     }
 }
 
-/// Returns whether a request waits for changes.
+/// Returns whether a request is a watch or a long poll.
 fn waits(uri: &Uri) -> bool {
     let mut parameters = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
     parameters.any(|(key, value)| key == "wait" || (key == "watch" && is_true(Some(value))))
 }
 
-/// Histograms of all routes that were asked since the start.
+/// Latency histograms of all routes requested since the node started.
 #[derive(Default)]
 pub(crate) struct Latency(Mutex<BTreeMap<Series, Histogram>>);
 
@@ -59,7 +60,7 @@ struct Series {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Histogram {
-    /// Numbers of answers by the lowest bound that they kept.
+    /// Non-cumulative number of responses per bucket.
     within: [u64; BOUNDS.len()],
     count: u64,
     sum: Duration,

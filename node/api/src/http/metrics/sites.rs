@@ -1,4 +1,4 @@
-//! Metrics of sites: when they were heard, and whether they run what they should.
+//! Metrics about sites: their presence, and whether they run their desired configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -21,8 +21,8 @@ use crate::http::metric::{Metric, MetricKind};
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 
-/// Reasons for which a site does not run its desired configuration. Each site counts under the first one that
-/// holds.
+/// Label values for why a site does not run its desired configuration. Each site is counted under the first that
+/// applies.
 const REASONS: [&str; 14] = [
     NOT_RESOLVED,
     NOT_CONNECTED,
@@ -41,32 +41,34 @@ const REASONS: [&str; 14] = [
 ];
 const NOT_RESOLVED: &str = "NotResolved";
 const NOT_CONNECTED: &str = "NotConnected";
-/// Sites write their reasons themselves. So a reason outside this list must not become a label.
+/// Label value for any other reason. Sites write their own reasons, so using them as labels would make the cardinality
+/// unbounded.
 const OTHER: &str = "Other";
 
 /// States of an app in a cluster.
 const APP_STATES: [&str; 3] = ["Ready", "Progressing", "Failed"];
-/// Most failed apps that the status names.
+/// Maximum number of failed apps listed in the status.
 const FAILED_APPS_MAX: usize = 10;
 
-/// Rest after a count, as a multiple of its duration. So scrapes take little of the processor.
+/// How long site counts are cached, as a multiple of the time taken to compute them. This bounds the CPU share of
+/// scrapes.
 const REST: u32 = 50;
-/// Longest rest after a count.
+/// Maximum time for which site counts are cached.
 const REST_MAX: Duration = Duration::from_secs(60);
 
-/// The last counts.
+/// Cache of the most recent site counts.
 #[derive(Default)]
 pub(crate) struct LastCounts(Mutex<Option<Counted>>);
 
 struct Counted {
     counts: Counts,
-    /// Time until which the counts are served again.
+    /// Time at which the cached counts expire.
     rests_until: Instant,
-    /// Log position before the count.
+    /// Log position just before the counts were computed.
     position: u64,
 }
 
-/// Numbers of sites.
+/// Numbers of sites and apps, by state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Counts {
     not_applied: BTreeMap<&'static str, usize>,
@@ -77,7 +79,7 @@ struct Counts {
     content: BTreeMap<&'static str, usize>,
     /// The apps in clusters, by state.
     apps: BTreeMap<&'static str, usize>,
-    /// The first failed apps.
+    /// Details of the first `FAILED_APPS_MAX` failed apps.
     failed_apps: Vec<Value>,
 }
 
@@ -98,13 +100,13 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     Ok(vec![
         Metric {
             name: "driftless_rollouts",
-            help: "Rollouts that are not over, by phase.",
+            help: "Unfinished rollouts, by phase.",
             kind: MetricKind::Gauge,
             samples: Phase::OPEN.map(in_phase).into(),
         },
         Metric {
             name: "driftless_sites_drift",
-            help: "Sites by whether they have what their edges applied. At most a minute old.",
+            help: "Sites by drift from the configuration that their edges applied. At most a minute old.",
             kind: MetricKind::Gauge,
             samples: counts.by_drift().into_iter().map(|state| label("state", state)).collect(),
         },
@@ -127,7 +129,7 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
         ),
         Metric {
             name: "driftless_sites",
-            help: "Sites by how long ago they were heard, as far as this node knows.",
+            help: "Sites by presence phase (time since last seen), as far as this node knows.",
             kind: MetricKind::Gauge,
             samples: phases.into_iter().map(|phase| label("phase", phase)).collect(),
         },
@@ -150,9 +152,10 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     ])
 }
 
-/// Counts the sites by their drift now and by their content, and the apps of their clusters by state.
+/// Returns current (uncached) counts of sites by drift state, sites by content state, and cluster apps by state.
 ///
-/// With `reader`, a namespace and a site, it counts that namespace and names only the failed apps of that site.
+/// If `reader` gives a namespace and a site, only that namespace is counted and only that site's failed apps are
+/// listed.
 pub(crate) async fn states(api: &Api, reader: Option<(&str, &str)>) -> Result<[Value; 3], StatusError> {
     let mut counts = count(api, reader.map(|(namespace, _)| namespace)).await?;
     counts.failed_apps.retain(|app| reader.is_none_or(|(_, site)| app["site"] == site));
@@ -173,7 +176,7 @@ async fn counts(api: &Api) -> Result<Counts, StatusError> {
     let is_edge = api.local().site.is_some();
     let position = *api.backend().positions().borrow();
     let began = Instant::now();
-    // An edge keeps no resolution in memory. Its own site changes only with the log.
+    // An edge caches no resolution, but its own site can change only when the log position does.
     let is_current = |last: &Counted| began < last.rests_until || (is_edge && last.position == position);
     if let Some(last) = last().as_ref().filter(|last| is_current(last)) {
         return Ok(last.counts.clone());
@@ -184,8 +187,8 @@ async fn counts(api: &Api) -> Result<Counts, StatusError> {
     Ok(counts)
 }
 
-/// Counts the sites of a hub. The hub resolves only the sites that changed since the last request, unless it
-/// has too many namespaces to remember.
+/// Counts the sites on a hub. Only sites that changed since the last request are re-resolved, unless there are too many
+/// namespaces to cache.
 async fn of_fleet(api: &Api, only: Option<String>) -> Result<Counts, StatusError> {
     let sites = api.read(move |held| held.names(Kind::Site, only.as_deref(), &Default::default())).await?;
     let namespaces: BTreeSet<&str> = sites.iter().map(|site| site.namespace()).collect();
@@ -236,7 +239,7 @@ impl Counts {
         }
         for (app, said) in site.cluster_apps() {
             let Some(state) = APP_STATES.into_iter().find(|state| said["state"] == *state) else { continue };
-            // The objects of profiles are no app, and count only while they need attention.
+            // Objects defined directly by profiles are not an app, and are counted only while they are not ready.
             *self.apps.entry(state).or_default() += usize::from(app != OBJECTS || state != "Ready");
             if state == "Failed" && self.failed_apps.len() < FAILED_APPS_MAX {
                 self.failed_apps.push(json!({

@@ -1,6 +1,6 @@
-//! The text formats of Prometheus: OpenMetrics, and the older one that every tool reads.
+//! Prometheus exposition formats: OpenMetrics, and the classic text format that every tool reads.
 //!
-//! Prometheus asks for OpenMetrics. `promtool check metrics` and plain HTTP clients do not.
+//! Prometheus requests OpenMetrics; `promtool check metrics` and plain HTTP clients do not.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, header};
 
 use crate::http::metric::{Metric, MetricKind};
 
-/// A text format.
+/// Exposition format of a metrics response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
     /// <https://prometheus.io/docs/specs/om/open_metrics_spec/>
@@ -18,7 +18,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// Returns the format that a client prefers. A client that names neither gets the older one.
+    /// Returns the format that the client prefers, defaulting to the classic text format.
     pub(super) fn preferred(headers: &HeaderMap) -> Self {
         let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let weight_of = |wanted: &str| {
@@ -45,7 +45,7 @@ impl Format {
     }
 }
 
-/// A text with metrics. Writing to it cannot fail, so it drops the results.
+/// Builder of a metrics response body. Writing to a `String` cannot fail, so write results are ignored.
 pub(super) struct Exposition {
     format: Format,
     text: String,
@@ -62,7 +62,7 @@ impl Exposition {
             MetricKind::Counter => ("counter", "_total"),
             MetricKind::Gauge => ("gauge", ""),
         };
-        // Only OpenMetrics names a family of counters without the suffix.
+        // Only OpenMetrics omits the `_total` suffix from the name of a counter family.
         let family_suffix = if self.format == Format::Text { suffix } else { "" };
         self.begin(&format!("{}{family_suffix}", family.name), kind, family.help);
         let name = format!("{}{suffix}", family.name);
@@ -73,7 +73,7 @@ impl Exposition {
         }
     }
 
-    /// Begins a family.
+    /// Starts a metric family by writing its `HELP` and `TYPE` lines.
     pub(super) fn begin(&mut self, name: &str, kind: &str, help: &str) {
         let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }

@@ -1,8 +1,8 @@
-//! Ends a transfer when the credential of its request is revoked or expires.
+//! Aborts a transfer when the credential of its request is revoked or expires.
 //!
-//! Routes authenticate a request once, at its start. The server checks the credential again for each frame of a
-//! request body (see `exchange.rs`) and of a download, so no route has to. It also closes the connection of any long
-//! response whose credential is no longer valid, because a client that stops reading would otherwise keep its slot.
+//! Routes authenticate a request once, at its start. The server rechecks the credential for each frame of a request
+//! body (see `exchange.rs`) and of a download, so no route has to. It also closes the connection of any long response
+//! whose credential is no longer valid, because a client that stops reading would otherwise keep its slot.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,14 +18,14 @@ use tokio::time::sleep;
 
 use crate::Caller;
 
-/// Interval of the checks during a long response. The connection closes one interval after a check fails, which
-/// leaves a watch the time to send its error event.
+/// Interval between credential checks during a long response. The connection closes one interval after a failed check,
+/// which gives a watch time to send its error event.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Largest response that is sent without further checks, in bytes.
 const SHORT_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// Returns the holder of a certificate or a token, unless it was revoked or has expired. The node asks at each
-/// request, and while a request's body or response is in transit.
+/// Callback that returns the caller behind a certificate or token, or `None` once it is revoked or expired. It is
+/// called for each request, and repeatedly while a body is in transit.
 pub type Holder = Arc<dyn Fn() -> Option<Caller> + Send + Sync>;
 
 /// The credential of one request. It is empty until the request is authenticated.
@@ -40,7 +40,7 @@ pub(super) struct ResponseMonitor(watch::Sender<Option<RequestCredential>>);
 struct MonitoredBody {
     body: Body,
     monitor: ResponseMonitor,
-    /// Set for a download, which gets no further frame after a revocation.
+    /// Credential of a download, which is checked before each frame. `None` for other responses.
     download: Option<RequestCredential>,
 }
 
@@ -77,7 +77,7 @@ impl ResponseMonitor {
         response.map(|body| Body::new(MonitoredBody { body, monitor: self.clone(), download }))
     }
 
-    /// Returns when the connection has to close.
+    /// Completes when the connection must close because the credential of its current response is no longer valid.
     pub(super) async fn lapsed(&self) {
         let mut current = self.0.subscribe();
         loop {

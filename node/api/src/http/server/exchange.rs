@@ -1,10 +1,10 @@
-//! One request and its answer, as RFC 9112 wants them.
+//! Serves one HTTP/1.1 request as RFC 9112 requires.
 //!
-//! A route may answer before it has read the whole request. If the connection closed then, a client that still
-//! sends would find a reset instead of the answer. So the server reads the rest and drops it, also after it
-//! has announced the end of the connection.
+//! A handler may respond before reading the whole request. Closing the connection at that point would give a client
+//! that is still sending a TCP reset instead of the response, so the server drains the rest of the body, even after
+//! announcing `Connection: close`.
 //!
-//! A request's body fails once its credential is revoked or expires, and the client then gets 401.
+//! A request body fails once its credential is revoked or expires, and the client then gets 401.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -27,18 +27,18 @@ use super::credential::{CredentialLapsed, RequestCredential};
 use crate::BODY_BYTES_MAX;
 use crate::http::status_error::StatusError;
 
-/// Maximum time for which the server reads the rest of a request that it has answered.
+/// Maximum time spent draining the unread body of a request that has been answered.
 const REST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum pause of a client that sends such a rest.
+/// Maximum wait for the next frame while draining a request body.
 const REST_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Answers one request.
+/// Handles one request, and drains any part of its body that the handler left unread.
 pub(super) async fn answer(
     mut router: Router,
     request: Request<Incoming>,
     credential: RequestCredential,
 ) -> Response {
-    // Such a client sends its body only if the answer allows that.
+    // A client that sent `Expect: 100-continue` may never send its body.
     let may_keep_body = request.headers().contains_key(header::EXPECT);
     let (owner, mut unread) = oneshot::channel();
     let was_cut = Arc::new(AtomicBool::new(false));
@@ -68,7 +68,7 @@ pub(super) async fn answer(
     response
 }
 
-/// Reads a body to its end, and keeps nothing.
+/// Reads and discards the rest of a body.
 async fn drop_all(mut body: Incoming) {
     loop {
         let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
@@ -99,12 +99,12 @@ fn is_of_host(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte)
 }
 
-/// A request's body that returns to the server when its reader drops it before its end.
+/// Request body that is handed back to the server for draining if the handler drops it before the end.
 struct Lent {
     body: Option<Incoming>,
     owner: Option<oneshot::Sender<Incoming>>,
     credential: RequestCredential,
-    /// Set once the body has failed because of its credential. Its reader gets nothing after that.
+    /// Set once the body has failed because its credential lapsed. It yields no frames after that.
     was_cut: Arc<AtomicBool>,
 }
 

@@ -1,12 +1,11 @@
-//! Limits on connections: in total, for strangers, and for strangers from one address.
+//! Connection limits: in total, for unauthenticated clients, and for unauthenticated clients per address.
 //!
-//! Each connection takes a file descriptor, and so do the store, the peers and the hook. A node without a
-//! free descriptor cannot flush its store, and ends. So connections get only the descriptors that the
-//! system's limit leaves.
+//! Each connection takes a file descriptor, as do the store, peers and the hook. A node that runs out of descriptors
+//! cannot flush its store and exits, so connections get only what the open-file limit leaves after a reserve.
 //!
-//! If all places are taken, or all places for strangers, a new connection replaces the oldest stranger. A
-//! stranger that sends no request leaves too. Clients identify themselves within moments, and then keep their
-//! place.
+//! When the total or the unauthenticated limit is reached, a new connection evicts the oldest unauthenticated one. Idle
+//! unauthenticated connections are closed too. Legitimate clients authenticate within moments, and are never evicted
+//! after that.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -22,15 +21,15 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{CONNECTIONS_MAX, STRANGER_HEAD_TIMEOUT, STRANGERS_MAX, STRANGERS_PER_ADDRESS_MAX};
 
-/// File descriptors that connections leave to other uses: two generations of a store, sockets, written files,
-/// a hook's pipes. An idle hub has some 30 open.
+/// File descriptors reserved for uses other than API connections: two generations of the store, sockets, rendered files
+/// and a hook's pipes. An idle hub has about 30 open.
 pub const RESERVED_FILES: usize = 128;
 /// Minimum number of connections, even with a low limit on open files.
 const CONNECTIONS_MIN: usize = 16;
-/// Maximum wait until a stranger has made room.
+/// Maximum wait for an evicted connection to release its slot.
 const LEAVING_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum numbers of connections.
+/// Effective connection limits of this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Limits {
     all: usize,
@@ -48,18 +47,19 @@ impl Limits {
     }
 }
 
-/// Places for connections.
+/// Admission control for incoming connections.
 pub(super) struct Places {
     all: Arc<Semaphore>,
     strangers: Arc<Semaphore>,
     each: Shares<IpAddr>,
-    /// Connections that began as strangers, oldest first. Some have ended or identified themselves since.
+    /// Eviction queue of accepted connections, oldest first. It may contain some that have since closed or
+    /// authenticated.
     came: Mutex<VecDeque<Weak<Place>>>,
     limits: Limits,
 }
 
 impl Places {
-    /// Returns places for as many connections as this process may have files open.
+    /// Creates slots sized to this process's open-file limit.
     pub(super) fn of_process() -> Self {
         let files_max = getrlimit(Resource::Nofile).current;
         let limits = Limits::of(files_max);
@@ -83,7 +83,8 @@ impl Places {
         }
     }
 
-    /// Gives a new connection a place, or returns `None` if there is none. The permit holds the place.
+    /// Admits a new connection, evicting an unauthenticated one if necessary. Returns `None` if no slot is available;
+    /// otherwise the permit holds the slot.
     pub(super) async fn admit(&self, peer: SocketAddr) -> Option<(OwnedSemaphorePermit, Newcomer)> {
         let share = self.each.take(network_of(peer.ip()), "connections without a certificate or token")?;
         let held = self.take(&self.all).await?;
@@ -119,17 +120,18 @@ impl Places {
     }
 }
 
-/// Marks requests without a certificate. A caller with a valid token is no longer a stranger.
+/// Handle to a connection's slot, attached to requests without a client certificate so that a valid token can mark the
+/// connection as authenticated.
 #[derive(Clone)]
 pub(crate) struct Newcomer(Arc<Place>);
 
-/// A stranger's place, and one unit of its address's quota.
+/// Slot for an unauthenticated connection, and one unit of its address's quota.
 type Stranger = (OwnedSemaphorePermit, Share<IpAddr>);
 
 struct Place {
     peer: SocketAddr,
     stranger: Mutex<Option<Stranger>>,
-    /// Time of the last handshake, request or answer.
+    /// Time of the last handshake, request or response.
     heard_at: Mutex<Instant>,
     leave: Notify,
     is_told: AtomicBool,
@@ -142,17 +144,17 @@ impl Place {
 }
 
 impl Newcomer {
-    /// Frees the stranger's place, because the client has identified itself.
+    /// Marks the connection as authenticated, which releases its unauthenticated slot and exempts it from eviction.
     pub(crate) fn is_known(&self) {
         self.0.stranger.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// Notes a handshake, a request or an answer, after which a stranger may be silent for a while.
+    /// Records a handshake, request or response, which resets the idle timeout of an unauthenticated connection.
     pub(super) fn is_heard(&self) {
         *self.0.heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Returns when a new connection takes the place, or when a stranger has been silent for too long.
+    /// Completes when the connection is evicted, or has been idle for too long without authenticating.
     pub(super) async fn has_to_leave(&self) {
         tokio::select! {
             () = self.0.leave.notified() => {}
@@ -172,7 +174,7 @@ impl Newcomer {
         std::future::pending().await
     }
 
-    /// Logs a caller with an invalid token, once per connection.
+    /// Logs a rejected bearer token, once per connection.
     pub(crate) fn is_refused(&self, why: &AccessError) {
         if !self.0.is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(peer = %self.0.peer, %why, "a bearer token was refused");

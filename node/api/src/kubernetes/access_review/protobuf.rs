@@ -1,7 +1,7 @@
-//! The part of Kubernetes' protobuf that `kubectl auth can-i` needs.
+//! Minimal decoder of Kubernetes protobuf, for `kubectl auth can-i`.
 //!
-//! For its own kinds, kubectl sends only protobuf, but it accepts JSON answers. The field numbers are those
-//! of `k8s.io/api/authorization/v1/generated.proto` and `k8s.io/apimachinery/pkg/runtime/generated.proto`.
+//! kubectl sends built-in kinds only as protobuf, but accepts JSON responses. The field numbers are those of
+//! `k8s.io/api/authorization/v1/generated.proto` and `k8s.io/apimachinery/pkg/runtime/generated.proto`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 /// Media type of Kubernetes' protobuf.
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
-/// Prefix of every object: four bytes, followed by a `runtime.Unknown` around it.
+/// Four-byte prefix of every object, followed by a `runtime.Unknown` envelope.
 const MAGIC: &[u8] = b"k8s\0";
 
 /// Decodes a `SelfSubjectAccessReview` to its JSON form, or returns `None` for other bytes.
@@ -51,7 +51,7 @@ pub(crate) fn rules_review(bytes: &[u8]) -> Option<Value> {
     }))
 }
 
-/// The text and message fields of a message, by number. The last value of a field counts.
+/// Length-delimited fields of a protobuf message, by field number. The last occurrence of a field wins.
 struct Message<'a>(BTreeMap<u64, &'a [u8]>);
 
 impl<'a> Message<'a> {
@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    /// Encodes a field of bytes that is short enough for a length of one byte.
+    /// Encodes a length-delimited field whose length fits in one byte.
     fn field(number: u8, value: &[u8]) -> Vec<u8> {
         [&[number << 3 | 2, u8::try_from(value.len()).unwrap()], value].concat()
     }

@@ -9,7 +9,7 @@ use super::{CORE, READS, ResourceAttributes, may};
 use crate::kubernetes::kinds::SERVED;
 use crate::{Caller, GROUP};
 
-/// Returns the status of a `SelfSubjectRulesReview`. A node whose key was revoked takes no writes.
+/// Builds the status of a `SelfSubjectRulesReview`. `takes_writes` is false on a node whose key was revoked.
 pub(super) fn status(caller: &Caller, local: &Local, namespace: &str, takes_writes: bool) -> Value {
     let core = CORE.iter().map(|plural| ("", *plural, &READS[..]));
     let served = SERVED.iter().map(|served| (GROUP, served.plural, served.verbs()));
@@ -35,7 +35,7 @@ pub(super) fn status(caller: &Caller, local: &Local, namespace: &str, takes_writ
     })
 }
 
-/// Returns the paths outside the Kubernetes API that the caller may use. A star stands for the rest of a path.
+/// Returns the non-resource URLs that the caller may use. A trailing `*` matches the rest of a path.
 fn paths(caller: &Caller, local: &Local) -> Vec<Value> {
     let mut methods: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let own = crate::rules().iter().filter(|rule| !rule.path.starts_with("/api"));

@@ -1,4 +1,4 @@
-//! Makes events from the state of a resource.
+//! Derives Kubernetes events from the state of a resource.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::GROUP_VERSION;
 use crate::fleet::resolved_site::Resolved;
 use crate::kubernetes::resource_version::LAST_APPLIED;
 
-/// Maximum number of changes that one resource shows. The newest ones count.
+/// Maximum number of change events per resource. The newest are kept.
 const CHANGES_MAX: usize = 20;
 /// Maximum number of fields that a message names.
 const FIELDS_NAMED_MAX: usize = 4;
@@ -21,15 +21,15 @@ const VALUE_CHARS_MAX: usize = 60;
 /// Maximum length of a message, in characters. Kubernetes has the same limit.
 const MESSAGE_CHARS_MAX: usize = 1_024;
 
-/// What all events of an answer have in common.
+/// Fields common to all events of a response.
 pub(super) struct Source {
-    /// Name of the node that answers.
+    /// Name of the serving node.
     pub(super) node: String,
-    /// Version of the answer.
+    /// `resourceVersion` of the response.
     pub(super) version: String,
 }
 
-/// Returns the changes of a resource whose values still count, its last change, and its conflicts.
+/// Returns events for a resource's creation, its last change, the changes whose values still win, and its conflicts.
 pub(super) fn of_document(document: &Document, state: &DocumentState, source: &Source) -> Vec<Value> {
     let uid = view::resource(document, state)["metadata"]["uid"].clone();
     let subject = Subject { document, uid, source };
@@ -49,7 +49,8 @@ pub(super) fn of_document(document: &Document, state: &DocumentState, source: &S
     changes.chain(conflicts.filter_map(|conflict| subject.conflict(state, conflict))).collect()
 }
 
-/// Returns the events of a site that does not run what it should, fails its check, has drift or a failed app.
+/// Returns events for a site that failed to apply its configuration, is unhealthy, has drifted or been restored, or has
+/// a failed app.
 pub(super) fn of_site(site: &Resolved, now_ms: u64, source: &Source) -> Vec<Value> {
     let subject = Subject {
         document: &site.facts.document,
@@ -85,7 +86,7 @@ pub(super) fn of_site(site: &Resolved, now_ms: u64, source: &Source) -> Vec<Valu
     found.into_iter().filter_map(event).chain(failed).collect()
 }
 
-/// The resource of an event.
+/// The `involvedObject` of the events being built.
 struct Subject<'a> {
     document: &'a Document,
     uid: Value,
@@ -93,7 +94,7 @@ struct Subject<'a> {
 }
 
 impl Subject<'_> {
-    /// Returns who made a change, and why.
+    /// Builds the event that says who made a change, and why.
     fn change(&self, state: &DocumentState, stamp: &Stamp, paths: &[&str]) -> Option<Value> {
         let origin = state.origin(&stamp.id)?;
         let (reason, what) = if paths.contains(&"") {
@@ -108,7 +109,7 @@ impl Subject<'_> {
         Some(self.event(&short(stamp), "Normal", reason, &message, origin.time_ms))
     }
 
-    /// Returns which value won, and which lost.
+    /// Builds the warning event that says which value won a conflict and which lost.
     fn conflict(&self, state: &DocumentState, conflict: &Conflict) -> Option<Value> {
         let by = |stamp: &Stamp| {
             state.origin(&stamp.id).map_or("an unknown writer", |origin| &*origin.by).to_owned()
@@ -135,7 +136,7 @@ impl Subject<'_> {
         let Self { document, uid, source } = self;
         let name = format!("{}.{id}", document.name());
         let time = rfc3339(time_ms);
-        // Kubernetes keeps events of resources without a namespace in this one.
+        // As in Kubernetes, events of non-namespaced resources go in the `default` namespace.
         let namespace = Some(document.namespace()).filter(|namespace| !namespace.is_empty());
         let mut event = json!({
             "kind": "Event",

@@ -1,9 +1,10 @@
-//! The changes of one kind: numbered states, and the last changes that led to them.
+//! State machine of a change feed: the current objects of one kind, and a bounded window of numbered recent changes.
 //!
-//! This state machine has no clock, lock or IO. It only knows what it is told: an object looks like this now, or it
-//! is gone. A change gets the next number if clients see a difference.
+//! It has no clock, lock or I/O. Callers supply the current state of an object or its deletion, and a change gets the
+//! next number only if clients would see a difference.
 //!
-//! The list at a number, with all later changes applied, equals the present list. This also holds for each selection.
+//! Invariant: the list at any number, with all later changes applied, equals the current list. This also holds under
+//! any selector.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -12,12 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::object::{Name, State};
 
-/// Maximum number of changes that a feed keeps.
+/// Maximum number of changes that a feed retains.
 const CHANGES_MAX: usize = 16_384;
-/// Maximum size of the earlier states in these changes, in bytes. Profiles can be large.
+/// Maximum total size of the previous object states in retained changes, in bytes, because profiles can be large.
 const EARLIER_BYTES_MAX: usize = 32 << 20;
 
-/// The last number that was given to a change. All kinds share it.
+/// Counter from which the changes of all kinds get their numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers(AtomicU64);
 
@@ -31,28 +32,28 @@ impl Numbers {
     }
 }
 
-/// An object in one of its states.
+/// One version of an object in a feed.
 #[derive(Debug)]
 pub(crate) struct Object {
     pub(crate) name: Name,
     /// Number of the change that led to this state.
     pub(crate) number: u64,
-    /// Number of the change since which the document is as it is. Later changes moved only the status.
+    /// Number of the last change to the document itself. Later changes affected only the computed status.
     written_at: u64,
     pub(crate) state: State,
 }
 
-/// A change of one object.
+/// Change of one object in a feed, with its states before and after.
 #[derive(Debug, Clone)]
 pub(crate) struct Change {
     pub(crate) number: u64,
-    /// Log position whose changes the feed includes after this one.
+    /// Log position that the feed reflects as of this change.
     position: u64,
     before: Option<Arc<Object>>,
     after: Option<Arc<Object>>,
 }
 
-/// Type of an event, as a client sees it.
+/// Type of a Kubernetes watch event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EventType {
     Added,
@@ -60,22 +61,22 @@ pub(crate) enum EventType {
     Deleted,
 }
 
-/// The requested changes are not kept any more. The client lists again.
+/// Error for changes that are no longer retained. The client must relist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Expired;
 
-/// The objects of one kind, and their last changes.
+/// Current objects of one kind, and the retained window of their recent changes.
 #[derive(Debug)]
 pub(crate) struct Changes {
     objects: BTreeMap<Name, Arc<Object>>,
-    /// The last changes, oldest first.
+    /// Retained changes, oldest first.
     kept: VecDeque<Change>,
     earlier_bytes: usize,
     /// Number of the last change.
     last: u64,
-    /// Number of the last change that was dropped.
+    /// Number of the newest change that was evicted. A watch cannot resume from an earlier one.
     dropped_to: u64,
-    /// Log position at the start of the feed.
+    /// Log position at which the feed was created.
     began_at: u64,
 }
 
@@ -93,7 +94,8 @@ impl Changes {
         }
     }
 
-    /// Takes the present state of an object; `None` if it is gone. `position` is the log position of the news.
+    /// Sets the current state of an object, or deletes it for `None`, and records a change if clients would see a
+    /// difference. `position` is the log position that the state reflects.
     pub(crate) fn set(&mut self, numbers: &Numbers, position: u64, name: Name, state: Option<State>) {
         let before = self.objects.get(&name).cloned();
         let Some(state) = state else {
@@ -123,7 +125,7 @@ impl Changes {
         self.note(number, position, before, Some(after));
     }
 
-    /// Takes the computed status of an object, if the object exists.
+    /// Sets the computed status of an object, if the object exists.
     pub(crate) fn set_status(&mut self, numbers: &Numbers, position: u64, name: Name, status: Arc<str>) {
         let known = self.objects.get(&name).filter(|known| known.state.status.as_ref() != Some(&status));
         if let Some(known) = known {
@@ -144,7 +146,7 @@ impl Changes {
         }
     }
 
-    /// Returns the number of the last change. A list of the present objects has this version.
+    /// Returns the number of the last change, which is the version of a list of the current objects.
     pub(crate) fn last(&self) -> u64 {
         self.last
     }
@@ -153,7 +155,7 @@ impl Changes {
         self.objects.get(name)
     }
 
-    /// Returns the objects that follow a name, by namespace and name.
+    /// Returns the objects that sort after `after`, ordered by namespace and name.
     pub(crate) fn objects(&self, after: Option<&Name>) -> impl Iterator<Item = &Arc<Object>> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.objects.range((start, Bound::Unbounded)).map(|(_, object)| object)
@@ -168,15 +170,15 @@ impl Changes {
         Ok(self.kept.range(start..))
     }
 
-    /// Returns the log position of the document that a client read with this number; `None` if the document has
-    /// changed since, or is gone.
+    /// Returns the log position of the document state that a client read at version `number`; `None` if the document
+    /// has since changed or been deleted.
     pub(crate) fn read_at(&self, name: &Name, number: u64) -> Option<u64> {
         let object = self.objects.get(name).filter(|object| object.written_at <= number)?;
         Some(object.state.position)
     }
 
-    /// Returns a log position whose changes the feed included at a number that it gave; `None` if the feed did not
-    /// give it, or does not know it any more.
+    /// Returns the log position that the feed reflected at change `number`; `None` if this feed did not assign that
+    /// number or no longer retains it.
     pub(crate) fn position_of(&self, number: u64) -> Option<u64> {
         if let Ok(at) = self.kept.binary_search_by_key(&number, |change| change.number) {
             return Some(self.kept[at].position);
@@ -186,10 +188,10 @@ impl Changes {
 }
 
 impl Change {
-    /// Returns the event for a client that selects objects, with the state to send.
+    /// Returns the watch event for a client with the selector `selects`, and the object state to send.
     ///
-    /// An object that enters the selection is added, and one that leaves it is deleted. A deleted object is shown in
-    /// its last selected state.
+    /// An object that enters the selection is added, and one that leaves it is deleted. A deleted object is sent in its
+    /// last selected state.
     pub(crate) fn event(&self, selects: impl Fn(&Object) -> bool) -> Option<(EventType, &Arc<Object>)> {
         let selected = |object: &'_ &Arc<Object>| selects(object);
         let before = self.before.as_ref().filter(selected);
@@ -202,7 +204,7 @@ impl Change {
         }
     }
 
-    /// Size of the earlier state, which only this change keeps in memory.
+    /// Returns the size in bytes of the previous state that only this change keeps in memory.
     fn earlier_bytes(&self) -> usize {
         let after = self.after.as_ref().map(|after| &after.state);
         self.before.as_ref().map_or(0, |before| before.state.bytes_beside(after))

@@ -1,7 +1,7 @@
-//! Resources as a feed holds them: encoded once, without their version.
+//! Objects in a feed, serialised once and without their `resourceVersion`.
 //!
-//! A version belongs to a change, not to the content. So an object that leaves a selection is sent again as it was,
-//! with the version of the change that made it leave.
+//! A version belongs to a change rather than to the content: an object that leaves a selection is sent again in its
+//! previous state, with the version of the change that removed it.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::kubernetes::filter::self_link;
 use crate::metadata;
 use crate::ownership::Ownership;
 
-/// Room for the text of most resources.
+/// Initial buffer capacity for a serialised resource, in bytes; enough for most.
 const TEXT_BYTES: usize = 4 << 10;
 
 /// Namespace and name, which are unique among the objects of a feed.
@@ -34,7 +34,7 @@ impl Name {
     }
 }
 
-/// State of an object: what people or nodes wrote, and what this node computed.
+/// State of an object in a feed: its stored content, and the status that this node computed.
 #[derive(Debug, Clone)]
 pub(crate) struct State {
     /// Log position of the last event of the document.
@@ -44,19 +44,19 @@ pub(crate) struct State {
     pub(crate) status: Option<Arc<str>>,
 }
 
-/// The part of a resource that comes from its document.
+/// Serialised part of a resource that comes from its stored document.
 #[derive(Debug)]
 pub(crate) struct Written {
-    /// Metadata that selectors read, at its place in the resource.
+    /// The resource reduced to the metadata that selectors read.
     pub(crate) selectable: Value,
     /// Distinguishes an object from a later one of the same name.
     pub(super) uid: Value,
-    /// All fields behind `metadata.resourceVersion`, without the last brace.
+    /// JSON of all fields after `metadata.resourceVersion`, without the closing brace.
     text: Box<str>,
 }
 
 impl Written {
-    /// Encodes a resource. It drops the version, and a status that the node computes.
+    /// Serialises a resource without its version, and without its status if the node computes that.
     pub(crate) fn new(resource: &Value, is_status_computed: bool) -> Self {
         Self::with(resource["metadata"].clone(), &Ownership::default(), resource, is_status_computed)
     }
@@ -68,7 +68,7 @@ impl Written {
         Self::with(metadata, &owners, &view.resource, is_status_computed)
     }
 
-    /// Encodes a resource with other metadata.
+    /// Serialises a resource, substituting the given metadata and managed fields.
     fn with(mut metadata: Value, owners: &Ownership, resource: &Value, is_status_computed: bool) -> Self {
         let selectable = json!({"metadata": {
             "name": metadata["name"],
@@ -106,7 +106,7 @@ impl Written {
 }
 
 impl State {
-    /// Returns whether clients see the same in both states.
+    /// Returns whether the two states are indistinguishable to clients.
     pub(super) fn looks_like(&self, other: &Self) -> bool {
         self.is_written_like(other) && self.status == other.status
     }
@@ -116,14 +116,14 @@ impl State {
         Arc::ptr_eq(&self.written, &other.written) || self.written.text == other.written.text
     }
 
-    /// Number of bytes that this state takes, beyond those that it shares with another one.
+    /// Returns the size of this state in bytes, excluding memory that it shares with `other`.
     pub(super) fn bytes_beside(&self, other: Option<&Self>) -> usize {
         let is_shared = other.is_some_and(|other| Arc::ptr_eq(&self.written, &other.written));
         let written = if is_shared { 0 } else { self.written.text.len() };
         written + self.status.as_ref().map_or(0, |status| status.len())
     }
 
-    /// Adds the JSON of the resource to `out`. `opening` comes from [`opening`].
+    /// Appends the resource's JSON to `out`. `opening` comes from [`opening`].
     pub(crate) fn write_to(&self, out: &mut String, opening: &str, version: &str) {
         out.extend([opening, version, "\",", &self.written.text]);
         if let Some(status) = &self.status {
@@ -137,12 +137,12 @@ fn write(text: &mut Vec<u8>, value: &impl Serialize) {
     serde_json::to_writer(text, value).expect("a value is JSON, and memory takes it");
 }
 
-/// Returns a value as JSON, in half the time of `to_string`.
+/// Serialises a value to JSON, about twice as fast as `Value::to_string`.
 pub(crate) fn text_of(value: &Value) -> String {
     serde_json::to_string(value).expect("a value is JSON")
 }
 
-/// Returns the start of each resource of a kind, up to its version.
+/// Returns the JSON prefix of every resource of a kind, up to the value of its `resourceVersion`.
 pub(crate) fn opening(api_version: &str, kind: &str) -> String {
     format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","metadata":{{"resourceVersion":""#)
 }

@@ -1,4 +1,4 @@
-//! Brings a feed up to date with the replica, with computed statuses, and with presence.
+//! Updates a feed from the replica, the computed statuses and site presence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,37 +20,38 @@ use crate::fleet::statuses::{Found, Statuses, can_move, is_computed};
 use crate::http::status_error::StatusError;
 use crate::kubernetes::kinds::Subject;
 
-/// Minimum time between two updates of computed statuses that only watches cause.
+/// Minimum interval between refreshes of computed statuses that are triggered only by watches.
 const STATUSES_EVERY: Duration = Duration::from_secs(1);
-/// Kinds of documents whose namespaces a node lists.
+/// Kinds whose documents make a namespace appear in the list of namespaces.
 const NAMESPACED: [Kind; 4] = [Kind::Profile, Kind::Override, Kind::Site, Kind::App];
 
-/// Place of a feed in the log, and what its statuses depend on. The default knows nothing yet.
+/// A feed's position in the log and the inputs of its statuses. The default has read nothing yet.
 #[derive(Default)]
 pub(super) struct Source {
     follower: Follower,
     statuses: Statuses,
     has_begun: bool,
-    /// Namespaces in which an input of the statuses was written since they were computed.
+    /// Namespaces in which a status input has changed since statuses were last computed.
     moved: BTreeSet<String>,
-    /// Log position up to which statuses were computed last.
+    /// Log position up to which statuses were last computed.
     statuses_to: Option<u64>,
-    /// Time from which watches want the statuses computed again.
+    /// Time at which statuses are next due for a refresh.
     next_look: Option<Instant>,
 }
 
-/// What a turn of the replica's owner found.
+/// Changes for a feed, from one read of the replica.
 enum News {
-    /// Documents that changed, with their present state.
+    /// Changed documents with their current state (`None` if deleted).
     Changed(Vec<(Document, Option<View>)>),
-    /// All documents, which have to be compared because the replica has dropped changes.
+    /// Names of all documents, which must be compared in full because the replica no longer retains the changes.
     Every(Vec<Document>),
-    /// All present namespaces.
+    /// All current namespaces.
     Namespaces(BTreeSet<String>),
 }
 
 impl Source {
-    /// Takes what is durable, and computes statuses if the reader needs them or a second has passed.
+    /// Applies durable document changes to the feed, and recomputes statuses if the reader needs them or a second has
+    /// passed.
     pub(super) async fn catch_up(
         &mut self,
         api: &Api,
@@ -85,9 +86,10 @@ impl Source {
         Ok(Reached { documents, statuses, next_look: self.next_look })
     }
 
-    /// Shows one object as of a durable position, ahead of other changes. Returns false if its status needs them all.
+    /// Updates one object to the position `durable`, ahead of other pending changes. Returns false if its status
+    /// requires a full update.
     ///
-    /// `newer` is a view that the feed lacked, with the log position of its read.
+    /// `newer` is a state of the document that the feed lacked, with the log position at which it was read.
     pub(super) async fn catch_up_one(
         &mut self,
         api: &Api,
@@ -96,7 +98,7 @@ impl Source {
         newer: Option<(View, u64)>,
         durable: u64,
     ) -> Result<bool, StatusError> {
-        // Another reader may have gone further meanwhile.
+        // Another reader may have advanced the feed in the meantime.
         let is_news = |(view, read_at): &(View, u64)| {
             self.follower.position() < *read_at && !shows(feed, document, view.version)
         };
@@ -109,7 +111,7 @@ impl Source {
         Ok(true)
     }
 
-    /// Takes the changes of documents up to a durable position. Each turn of the replica's owner reads a few hundred.
+    /// Applies document changes up to the position `durable`, reading them in batches of a few hundred.
     async fn take_documents(&mut self, api: &Api, feed: &Arc<Feed>, durable: u64) -> Result<(), StatusError> {
         loop {
             let shown = Arc::clone(feed);
@@ -144,7 +146,7 @@ impl Source {
         }
     }
 
-    /// Shows the present state of documents, with their computed statuses as of a log position.
+    /// Writes the current state of documents to the feed, with their statuses computed as of log position `position`.
     async fn show(
         &mut self,
         api: &Api,
@@ -155,7 +157,7 @@ impl Source {
         let present: Vec<View> = documents.iter().filter_map(|(_, view)| view.clone()).collect();
         let mut statuses: BTreeMap<Document, Value> =
             self.statuses.of(api, &present, position).await?.into_iter().collect();
-        // Numbers follow the order of writes.
+        // Assign change numbers in the order of the writes.
         documents.sort_by_key(|(_, view)| view.as_ref().map(|view| view.version));
         let mut states = Vec::with_capacity(documents.len());
         for (document, view) in documents {
@@ -207,7 +209,7 @@ impl Source {
     }
 }
 
-/// Returns the resource of a namespace.
+/// Builds the Kubernetes `Namespace` object for a name.
 pub(crate) fn namespace(name: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -218,7 +220,7 @@ pub(crate) fn namespace(name: &str) -> Value {
     })
 }
 
-/// Returns the namespaces in which a change can move a computed status of this feed.
+/// Returns the namespaces in which `changes` can affect a computed status of this feed.
 fn moved(subject: Subject, changes: &[Change]) -> BTreeSet<String> {
     let Subject::Documents(kind) = subject else { return BTreeSet::new() };
     let documents = changes.iter().map(|change| &change.document);
@@ -226,7 +228,8 @@ fn moved(subject: Subject, changes: &[Change]) -> BTreeSet<String> {
     moving.map(|document| document.namespace().to_owned()).collect()
 }
 
-/// Reads what changed, or all names if the replica has dropped changes. A damaged document keeps its last state.
+/// Reads the changed documents, or all names if the replica no longer retains the changes. A damaged document keeps its
+/// last state.
 fn news(api: &Api, held: &Held, feed: &Feed, changes: Option<Vec<Change>>) -> Result<News, StoreError> {
     let names = |kind| held.names(kind, None, &BTreeMap::new());
     let kind = match feed.subject {
@@ -249,12 +252,13 @@ fn news(api: &Api, held: &Held, feed: &Feed, changes: Option<Vec<Change>>) -> Re
     api.damaged().read(held, changed).map(News::Changed)
 }
 
-/// Returns whether a feed has a document's change. It reads present states, so it is often ahead of its follower.
+/// Returns whether the feed already reflects a document's change at `position`. The feed reads current states, so it is
+/// often ahead of its follower.
 fn shows(feed: &Feed, document: &Document, position: u64) -> bool {
     feed.changes().object(&Name::of(document)).is_some_and(|object| object.state.position >= position)
 }
 
-/// Returns the documents that a feed shows, as if all were gone.
+/// Returns every document in the feed mapped to `None` (deleted), as the starting point of a full comparison.
 fn known(feed: &Feed) -> BTreeMap<Document, Option<View>> {
     let Subject::Documents(kind) = feed.subject else { return BTreeMap::new() };
     let changes = feed.changes();

@@ -1,8 +1,8 @@
-//! Pages of a kind with very many documents, read from the replica and kept nowhere.
+//! Uncached list pages, read directly from the replica, for kinds with very many documents.
 //!
-//! A feed holds every object of its kind with its status, which takes a gigabyte for 100,000 sites. A list alone is not
-//! worth that. Its pages have versions of the log, from which a watch can go on. From the first watch on, lists of the
-//! kind come from its feed.
+//! A feed keeps every object of its kind with its status, which takes a gigabyte for 100,000 sites, too much to spend
+//! on a list alone. These pages carry log versions, from which a watch can resume. Once a kind has been watched, its
+//! lists come from its feed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,18 +25,20 @@ use crate::kubernetes::kinds::Subject;
 use crate::kubernetes::table::RowObject;
 use crate::threads::blocking;
 
-/// Most documents of a kind that a list takes into a feed. A hub is designed for 10,000 sites.
+/// Maximum number of documents of a kind for which a list populates a feed. A hub is designed for 10,000 sites.
 const FED_MAX: usize = 20_000;
-/// Most objects of a page. Kubernetes allows fewer than the client's limit.
+/// Maximum number of objects per page. Kubernetes allows a server to return fewer than the client's limit.
 const PAGE_MAX: usize = 500;
 
-/// Returns whether a page comes from the replica. A list that began there goes on there.
+/// Returns whether a page should be read from the replica instead of the feed. A list that started on the replica
+/// continues there.
 pub(super) async fn is_due(api: &Api, feed: &Feed, from: Option<&Continued>) -> Result<bool, StatusError> {
     let goes_on = from.is_some_and(|from| matches!(api.versions().parse(&from.version), Ok(Some(_))));
     Ok((goes_on || !feed.is_watched.load(Ordering::Relaxed)) && is_large(api, feed).await?)
 }
 
-/// Returns whether a kind has too many documents for a feed. The status of a profile needs one in any case.
+/// Returns whether a kind has too many documents for a feed. Profiles always use a feed, because their status requires
+/// one.
 pub(in crate::kubernetes) async fn is_large(api: &Api, feed: &Feed) -> Result<bool, StatusError> {
     match feed.subject() {
         Subject::Documents(Kind::Profile) | Subject::Namespaces => Ok(false),
@@ -44,7 +46,7 @@ pub(in crate::kubernetes) async fn is_large(api: &Api, feed: &Feed) -> Result<bo
     }
 }
 
-/// Answers with one page, as a table if `rows` says what these carry.
+/// Serves one page from the replica: as a `Table` if `rows` is set, and otherwise as JSON.
 pub(super) async fn page(
     api: &Api,
     feed: Arc<Feed>,
@@ -111,9 +113,9 @@ fn as_json(api: &Api, feed: &Feed, metadata: &Value, objects: Objects) -> Respon
 fn as_table(api: &Api, feed: &Feed, metadata: Value, objects: Objects, rows: RowObject) -> Response {
     let resources = objects.into_iter().map(|(view, status)| {
         let mut resource = match rows {
-            // Cells show none of the metadata that differs from the stored form.
+            // Table cells use none of the metadata that differs between the stored and the served form.
             RowObject::None => Arc::unwrap_or_clone(view.resource),
-            // The managers of fields would be half of each row, and no table shows them.
+            // `managedFields` would make up half of each row, and no table shows it.
             RowObject::Metadata => {
                 let mut resource = crate::metadata::shown_apart(&view.resource).0;
                 resource["metadata"]["resourceVersion"] = json!(api.versions().format(view.version));

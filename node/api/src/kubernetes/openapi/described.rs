@@ -1,6 +1,6 @@
-//! Descriptions of fields that clients only read: reports, computed values and enrolments.
+//! OpenAPI descriptions of read-only fields: reports, computed values and enrolments.
 //!
-//! Validation ignores these fields, because another version may write more of them.
+//! These fields are not validated, because other releases may write additional ones.
 
 use driftless_core::name::Kind;
 use driftless_core::schema::shape::Field;

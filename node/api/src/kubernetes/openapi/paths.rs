@@ -1,7 +1,7 @@
-//! The operations on resources, as client generators read them.
+//! OpenAPI path items: the operations on each resource.
 //!
-//! kubectl looks for `patch` with the parameters `dryRun` and `fieldValidation`, and for `get` to find the schema
-//! for `explain`.
+//! kubectl looks for `patch` with the parameters `dryRun` and `fieldValidation`, and uses `get` to find the schema for
+//! `explain`.
 
 use serde_json::{Map, Value, json};
 
@@ -55,10 +55,10 @@ fn of_kind(served: &'static Served) -> Vec<(String, Value)> {
     ]
 }
 
-/// A kind, in one namespace or everywhere.
+/// Builder of the OpenAPI operations of a kind, within one namespace or across all.
 struct Scope {
     served: &'static Served,
-    /// Part of the names of operations.
+    /// Infix of the operation ids, such as `Namespaced`.
     name: &'static str,
     /// Parameters of the path.
     parameters: Vec<Value>,

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-/// Returns a document of version 3 in the form of version 2.
+/// Converts an OpenAPI v3 document to OpenAPI v2 (Swagger).
 pub(super) fn of(document: &Value) -> Value {
     let mut paths = document["paths"].clone();
     for item in paths.as_object_mut().into_iter().flat_map(Map::values_mut) {

@@ -1,4 +1,4 @@
-//! Bodies of writes: JSON or YAML, with the keys that stand twice in one map.
+//! Parses the bodies of writes, in JSON or YAML, and detects duplicate keys.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -17,7 +17,7 @@ pub(super) const YAML: &str = "application/yaml";
 pub(super) struct Parsed {
     /// The content; null for an empty body.
     pub(super) value: Value,
-    /// Dotted paths of the keys that stand twice in one map. The last value of each counts.
+    /// Dotted paths of duplicate keys. The last value of each wins.
     pub(super) duplicates: Vec<String>,
 }
 
@@ -27,7 +27,7 @@ pub(super) fn json(bytes: &[u8]) -> Result<Parsed, StatusError> {
     if bytes.is_empty() {
         return Ok(Parsed::default());
     }
-    let refused = |error| StatusError::bad_request(format!("body is no JSON: {error}"));
+    let refused = |error| StatusError::bad_request(format!("body is not valid JSON: {error}"));
     let duplicates = RefCell::default();
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let value = Place { above: None, duplicates: &duplicates }.deserialize(&mut reader).map_err(refused)?;
@@ -35,7 +35,7 @@ pub(super) fn json(bytes: &[u8]) -> Result<Parsed, StatusError> {
     Ok(Parsed { value, duplicates: duplicates.into_inner() })
 }
 
-/// Parses a body in YAML or JSON. The reader refuses keys that stand twice, and ambiguous scalars.
+/// Parses a YAML or JSON body. Duplicate keys and ambiguous scalars are errors.
 pub(super) fn yaml(bytes: &[u8]) -> Result<Parsed, StatusError> {
     let documents =
         yaml::parse("body", bytes).map_err(|error| StatusError::bad_request(error.to_string()))?;
@@ -47,10 +47,10 @@ pub(super) fn yaml(bytes: &[u8]) -> Result<Parsed, StatusError> {
     }
 }
 
-/// A place in a JSON text, which reads the value there.
+/// Serde visitor for one JSON value, which tracks its path in order to report duplicate keys.
 #[derive(Clone, Copy)]
 struct Place<'a> {
-    /// The place above, and the key that leads from it to here.
+    /// Visitor of the enclosing map, and this value's key in it; `None` at the root.
     above: Option<(&'a Place<'a>, &'a str)>,
     duplicates: &'a RefCell<Vec<String>>,
 }

@@ -1,4 +1,4 @@
-//! Options of writes, as Kubernetes names them: who writes, and how strictly the node reads.
+//! Kubernetes write options: field manager, field validation, dry run and force.
 
 use axum::http::{HeaderMap, Uri, header};
 use serde::Deserialize;
@@ -8,10 +8,10 @@ use crate::http::request::{self, is_true};
 use crate::http::status_error::{Cause, StatusError};
 use crate::write::UnknownFields;
 
-/// Maximum length of a manager's name, in bytes.
+/// Maximum length of a field manager's name, in bytes.
 const MANAGER_BYTES_MAX: usize = 128;
 
-/// The parameters of a write that concern fields.
+/// Unvalidated Kubernetes write options from the query string.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Parameters {
@@ -22,18 +22,18 @@ struct Parameters {
     propagation_policy: Option<String>,
 }
 
-/// Checked options of a write.
+/// Validated options of a write.
 #[derive(Debug, Clone)]
 pub(super) struct Options {
-    /// The client's name as a manager of fields.
+    /// Name of the client's field manager.
     pub(super) manager: String,
     pub(super) unknown_fields: UnknownFields,
-    /// Whether an apply takes fields that other managers own.
+    /// Whether a server-side apply takes over fields that other managers own.
     pub(super) is_forced: bool,
 }
 
 impl Options {
-    /// Reads the options of a request. `kind` is their name in Kubernetes, such as `PatchOptions`.
+    /// Parses and validates the options of a request. `kind` is their Kubernetes type, such as `PatchOptions`.
     pub(super) fn read(
         uri: &Uri,
         headers: &HeaderMap,
@@ -85,7 +85,8 @@ impl Options {
     }
 }
 
-/// Returns whether Kubernetes knows this treatment of dependents. Nodes treat all alike, as they delete none.
+/// Returns whether `text` is a valid Kubernetes `propagationPolicy`. All behave alike here, because deletions never
+/// cascade.
 fn is_policy(text: &str) -> bool {
     matches!(text, "Foreground" | "Background" | "Orphan")
 }
@@ -104,7 +105,7 @@ pub(super) fn check_deletion(options: &Value) -> Result<(), StatusError> {
     }
 }
 
-/// Returns the name of the program that sent a request: the start of its `User-Agent`.
+/// Returns the default field manager: the product name in the request's `User-Agent`.
 fn program(headers: &HeaderMap) -> String {
     let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     let name = agent.split('/').next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Writes resources in the way of Kubernetes.
+//! Kubernetes-style create, update, patch and delete of resources.
 
 use std::collections::BTreeMap;
 
@@ -32,16 +32,16 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
-/// Manager of fields that a node writes by itself, as in a revert.
+/// Field manager of writes that the node makes itself, such as reverts.
 const OWN_MANAGER: &str = "driftless";
 /// Maximum number of names that a node tries for one `generateName`.
 const GENERATED_NAMES_MAX: usize = 8;
 /// Maximum length of the part of a generated name that the client chose, in bytes.
 const GENERATED_BASE_BYTES_MAX: usize = 58;
-/// Number of characters that the node adds.
+/// Length of the random suffix of a generated name.
 const GENERATED_CHARS: usize = 5;
 
-/// Parts of a request that changes something.
+/// Extracted parts of a mutating HTTP request.
 pub(crate) struct Change {
     api: Api,
     path: ResourcePath,
@@ -68,12 +68,12 @@ impl FromRequest<Api> for Change {
 }
 
 impl Change {
-    /// Checks the options. `kind` is their name in Kubernetes.
+    /// Parses and validates the write options. `kind` is their Kubernetes type.
     fn options(&self, kind: &str) -> Result<Options, StatusError> {
         Options::read(&self.uri, &self.headers, kind, request::media_type(&self.headers) == APPLY_PATCH)
     }
 
-    /// Reads a whole resource or options, as JSON or YAML.
+    /// Parses a body that contains a whole resource or delete options, as JSON or YAML.
     async fn resource(headers: &HeaderMap, raw: Body) -> Result<Parsed, StatusError> {
         let bytes = request::body(raw).await?;
         match request::media_type(headers) {
@@ -117,7 +117,7 @@ pub(crate) async fn create(change: Change) -> Answer {
     Err(StatusError::not_yet(format!("all names that the node tried for {base:?} exist; try again")))
 }
 
-/// Makes the request to create a resource of this name.
+/// Builds the write request that creates a resource named `name`.
 async fn creation(
     api: &Api,
     target: &Target,
@@ -183,9 +183,9 @@ pub(crate) async fn patch(change: Change) -> Answer {
     finish(&api, request, &query, told).await
 }
 
-/// `DELETE` on a resource. Answers with a `Status` that carries the uid, which kubectl waits for.
+/// `DELETE` on a resource. Responds with a `Status` that carries the uid, which kubectl uses to wait for the deletion.
 ///
-/// If finalizers hold the resource, the answer is the marked resource.
+/// If finalizers block the deletion, the response is the resource marked for deletion.
 pub(crate) async fn delete(change: Change) -> Answer {
     let options = change.options("DeleteOptions")?;
     let Change { api, path, caller, mut query, headers, body, .. } = change;
@@ -220,9 +220,10 @@ pub(crate) async fn delete(change: Change) -> Answer {
     Ok(warnings::with(deleted.into_response(), &said))
 }
 
-/// `DELETE` on a collection: deletes what its selectors match, one resource after the other.
+/// `DELETE` on a collection: deletes the resources that the selectors match, one at a time.
 ///
-/// The answer lists the resources as they were. An error ends the request, and leaves the rest.
+/// The response lists the deleted resources. The operation is not atomic: an error aborts it and leaves the rest in
+/// place.
 pub(crate) async fn delete_collection(change: Change) -> Answer {
     let options = change.options("DeleteOptions")?;
     let Change { api, path, caller, mut query, uri, headers, body } = change;
@@ -258,7 +259,7 @@ pub(crate) async fn delete_collection(change: Change) -> Answer {
         let request = options.request(&api, document, Wish::Delete, caller.clone(), &query).await?;
         match write_within(&api, request, asked).await {
             Ok(outcome) => deleted.push(as_it_was(&api, &outcome.view)),
-            // Another client was faster.
+            // Another client deleted it first.
             Err(error) if error.reason() == "NotFound" => {}
             Err(error) => return Err(error),
         }
@@ -269,7 +270,7 @@ pub(crate) async fn delete_collection(change: Change) -> Answer {
     Ok(api.warn_of_damage(&caller, Some(&namespace), Some(kind), answer))
 }
 
-/// Writes, and answers with the resource. `told` are warnings about the body.
+/// Performs the write and responds with the resource. `body_warnings` are added as `Warning` headers.
 async fn finish(api: &Api, request: WriteRequest, query: &WriteQuery, told: Vec<String>) -> Answer {
     let is_dry_run = request.dry_run;
     let outcome = write_within(api, request, query.max_sites()?).await?;
@@ -294,7 +295,7 @@ async fn answer(
 }
 
 impl Options {
-    /// Returns the content of a body, with warnings about keys that stand twice.
+    /// Applies the `fieldValidation` policy to duplicate keys, and returns the body's content and any warnings.
     fn accepted(&self, parsed: Parsed) -> Result<(Value, Vec<String>), StatusError> {
         let Parsed { value, duplicates } = parsed;
         if !value.is_object() && !value.is_array() {
@@ -323,7 +324,7 @@ impl Options {
     }
 }
 
-/// Makes a request to write, if the caller may write the document here.
+/// Builds a write request, after checking that the caller may write the document on this node.
 pub(crate) async fn new_write(
     api: &Api,
     document: Document,
@@ -355,7 +356,8 @@ pub(crate) async fn new_write(
     })
 }
 
-/// Returns advice to use a hub. It names no context, as the caller's kubeconfig may have none of a hub.
+/// Returns a hint to write on a hub instead. It names no kubeconfig context, because the caller may have none for a
+/// hub.
 async fn hub_hint(api: &Api) -> Result<String, StatusError> {
     let hubs = api.read(|held| held.names(Kind::Hub, None, &BTreeMap::new())).await?;
     let names: Vec<&str> = hubs.iter().map(Document::name).collect();

@@ -1,9 +1,9 @@
-//! Receipts that arrived in bundles. With them, the next bundle holds only newer events.
+//! Stores the receipts from imported bundles, so that the next bundle for their creator contains only events that it
+//! lacks.
 //!
-//! Receipts only reduce the size of bundles. If one is lost, or too large to be kept, the next bundle holds
-//! everything.
+//! Receipts are only an optimisation: if one is lost or too large to store, the next bundle contains everything.
 //!
-//! Names of the records: `receipt/<scope of the site>/<key>`, `receipt/hubs/<key>`.
+//! Record names are `receipt/<scope of the site>/<key>` and `receipt/hubs/<key>`.
 
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
@@ -33,7 +33,7 @@ pub(super) fn of(held: &Held, site: Option<&Scope>) -> Result<Vec<(Author, Recei
     Ok(receipts)
 }
 
-/// Stores a receipt, and makes it durable.
+/// Stores a receipt durably, evicting another if the limit is reached.
 pub(super) fn keep(held: &mut Held, head: &Head, arrived: Receipt) -> Result<(), StoreError> {
     let site = head.maker.own_scope();
     let before = of(held, site.as_ref())?;

@@ -19,7 +19,7 @@ use crate::http::server::Stop;
 use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 
-/// Shortest time between two reads of one long poll, which every commit of a busy hub would otherwise wake.
+/// Minimum interval between two reads of one long poll, which would otherwise wake on every commit of a busy hub.
 const REREAD_AFTER: Duration = Duration::from_millis(25);
 
 #[derive(Deserialize)]
@@ -70,7 +70,8 @@ pub(crate) async fn commits(
     long_poll(&site, stop, &uri, read).await.map(Json)
 }
 
-/// Reads pages until one has content or the wait is over. With an empty page, `read` returns the cursor that it reached.
+/// Calls `read` until it yields a non-empty page or the long poll times out. For an empty page, `read` also returns the
+/// cursor that it reached.
 async fn long_poll<P: Send + 'static>(
     site: &SiteRequest,
     stop: Option<Extension<Stop>>,

@@ -47,7 +47,7 @@ pub struct LoggedEvent {
     pub id: String,
     /// The appended value.
     pub value: Value,
-    /// The user, program or node that wrote.
+    /// User, service account or node that wrote the event.
     pub by: String,
     /// The reason of the transaction.
     pub reason: String,
@@ -69,22 +69,23 @@ pub struct FeedPage {
 /// A transaction or single write in a change feed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FeedCommit {
-    /// The user, program or node that wrote.
+    /// User, service account or node that made the commit.
     pub by: String,
     /// The writer's reason.
     pub reason: String,
     /// The time of the commit.
     pub time: String,
-    /// What it wrote.
+    /// Changes that the commit made.
     pub changes: Vec<FeedChange>,
-    /// Whether this is instead the notice that `changes` were withdrawn, because their node was revoked.
+    /// Whether this item is a notice that `changes` were withdrawn because their node was revoked, rather than a new
+    /// commit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
     /// The cursor after this commit.
     pub cursor: String,
 }
 
-/// What a commit did to one entry or log.
+/// Change that a commit made to one entry or log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 pub enum FeedChange {
@@ -114,12 +115,13 @@ pub enum FeedChange {
 pub struct FeedField {
     /// The name, with dots between nested names. The name of the whole value is empty.
     pub field: String,
-    /// What the commit did to it.
+    /// Operation that the commit performed on the field.
     #[serde(flatten)]
     pub write: FieldWrite,
 }
 
-/// What a commit did to a field. A concurrent write may have won, so only a read of the entry tells its value.
+/// Operation that a commit performed on a field. A concurrent write may have won, so read the entry for its current
+/// value.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "op", content = "value", rename_all = "lowercase")]
 pub enum FieldWrite {
@@ -133,18 +135,18 @@ pub enum FieldWrite {
     Edit,
 }
 
-/// Operations on one space that commit together or not at all.
+/// Operations on one space that commit atomically.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransactionRequest {
-    /// The reason, which histories and feeds show.
+    /// Reason for the transaction, shown in histories and feeds.
     #[serde(default)]
     pub reason: Option<String>,
     /// The operations. Each sees the writes of those before it.
     pub operations: Vec<TransactionOperation>,
 }
 
-/// One operation of a transaction, on an entry of a table or on a log.
+/// One operation of a transaction, on a table entry or a log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "lowercase", deny_unknown_fields)]
 pub enum TransactionOperation {
@@ -216,7 +218,7 @@ impl TransactionOperation {
     }
 }
 
-/// The response to a write that is durable at the node.
+/// Response to a write of entries or logs, sent once the write is durable on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteOutcome {
     /// Whether another node acknowledged the write within `waitForPeer`. It is false without that parameter.

@@ -18,7 +18,7 @@ use crate::http::status_error::StatusError;
 struct EntryListQuery {
     #[serde(default)]
     prefix: String,
-    /// The last key of the page before.
+    /// Last key of the previous page.
     #[serde(rename = "continue")]
     after: Option<String>,
 }

@@ -145,9 +145,9 @@ async fn commit(
         return Err(StatusError::bad_request("dryRun: entries have no dry run"));
     }
     if let Some(text) = wait_for_peer.as_ref().filter(|text| parse_duration(text).is_none()) {
-        return Err(StatusError::bad_request(format!("waitForPeer: {text:?} is no duration such as 5s")));
+        return Err(StatusError::bad_request(format!("waitForPeer: {text:?} is not a duration such as 5s")));
     }
-    // A refusal promises that nothing changed, so the permit is taken before the write.
+    // An error response guarantees that nothing changed, so acquire the permit before the write.
     let permit = wait_for_peer.is_some().then(|| waiter(&site.api)).transpose()?;
     let timeout = wait(wait_for_peer.as_deref(), 0)?;
     let (store, receipt) = site.with_store(move |store| Ok((store.clone(), write(store, &reason)?))).await?;
@@ -215,7 +215,7 @@ fn space_of(key: &str) -> &str {
     key.split_once('/').map_or(key, |(space, _)| space)
 }
 
-/// Parses a body of JSON, whose media type may also be `application/json` or missing.
+/// Parses a JSON body whose content type is `media_type`, `application/json` or absent.
 async fn json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,

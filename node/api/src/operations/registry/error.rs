@@ -1,4 +1,4 @@
-//! Errors in the form of the distribution specification.
+//! Errors in the format of the OCI distribution specification.
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -8,11 +8,11 @@ use serde_json::json;
 
 use crate::StatusError;
 
-/// A refusal.
+/// Error response of the OCI registry.
 #[derive(Debug)]
 pub(super) struct Error {
     status: StatusCode,
-    /// One of the specification's codes.
+    /// Error code from the OCI distribution specification, such as `BLOB_UNKNOWN`.
     code: &'static str,
     message: String,
 }
@@ -65,7 +65,7 @@ impl IntoResponse for Error {
         let body = Json(json!({"errors": [{"code": self.code, "message": self.message}]}));
         let mut response = (self.status, body).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
-            // After a `Bearer` challenge, clients would look for a service that gives tokens.
+            // A `Bearer` challenge would make clients look for a token service.
             let challenge = HeaderValue::from_static("Basic realm=\"driftless\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }

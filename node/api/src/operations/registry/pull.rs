@@ -1,4 +1,4 @@
-//! Pulls: manifests, blobs, tags and referrers.
+//! OCI registry pulls: manifests, blobs, tags and referrers.
 
 use std::fs::File;
 use std::ops::Range;
@@ -21,12 +21,12 @@ use crate::access::check_reading_in;
 use crate::operations::content::{holdings, planned};
 use crate::{Api, Caller};
 
-/// Bytes that the node reads from a blob at a time. Each client takes about twice as much memory.
+/// Chunk size for reading a blob, in bytes. Each download uses about twice this much memory.
 const READ_BYTES: u64 = 64 << 10;
-/// Most bytes of the entries on a page of referrers. Clients read a page as a manifest, with that limit.
+/// Maximum total size of the entries on a page of referrers, in bytes. Clients apply the manifest size limit to a page.
 const REFERRERS_PAGE_BYTES: u64 = MANIFEST_BYTES_MAX - 1_024;
 
-/// The repositories that a name stands for, the one that decides first.
+/// Repositories that a requested name resolves to, in order of precedence.
 struct Found<'a> {
     api: &'a Api,
     content: &'a Content,
@@ -34,7 +34,7 @@ struct Found<'a> {
     repositories: Vec<Arc<dyn Repository>>,
 }
 
-/// Answers a `GET` or a `HEAD`.
+/// Serves a `GET` or `HEAD` request of the registry.
 pub(super) async fn answer(
     api: &Api,
     caller: &Caller,
@@ -60,7 +60,8 @@ async fn find<'a>(api: &'a Api, caller: &Caller, route: &Route) -> Result<Found<
     let mut repositories = vec![];
     for name in paths.into_iter().map(|path| Name { namespace: namespace.to_owned(), path }) {
         repositories.extend(content.repositories.find(&name));
-        // A mirror asks what it has brought itself. A release may lack platforms, and may go.
+        // With `pushed`, a mirroring client asks only for what was pushed, since a release may lack platforms or be
+        // deleted.
         if route.parameter("pushed").is_none() {
             repositories.extend(of_releases(api, content, name).await?);
         }
@@ -68,9 +69,10 @@ async fn find<'a>(api: &'a Api, caller: &Caller, route: &Route) -> Result<Found<
     Ok(Found { api, content, namespace: namespace.to_owned(), repositories })
 }
 
-/// Returns the namespace of a name, and the repositories there that it may stand for.
+/// Returns the namespace of a repository name, and the candidate repository paths in it.
 ///
-/// `registry` is the one that containerd asks on behalf of. At an edge, a name may leave out the namespace `own`.
+/// `registry` is the upstream registry for which containerd is using this node as a mirror. On an edge, a name may omit
+/// the edge's namespace `own`.
 fn meanings<'a>(name: &'a str, registry: Option<&str>, own: Option<&'a str>) -> (&'a str, Vec<String>) {
     let (first, rest) = name.split_once('/').unwrap_or((name, ""));
     let namespace = own.unwrap_or(first);
@@ -78,10 +80,10 @@ fn meanings<'a>(name: &'a str, registry: Option<&str>, own: Option<&'a str>) -> 
     let paths = within.flat_map(|path| match registry {
         Some(registry) => vec![format!("{}/{path}", folder_of(registry))],
         None => {
-            // containerd puts the namespace of its settings before an image that has it already.
+            // containerd prepends its configured namespace even to an image name that already has it.
             let once =
                 path.strip_prefix(namespace).and_then(|path| path.strip_prefix('/')).map(str::to_owned);
-            // Docker asks its mirrors for the images of its default registry, and does not say so.
+            // Docker requests images of its default registry from mirrors without naming that registry.
             let of_docker = own.map(|_| format!("{DEFAULT_REGISTRY}/{path}"));
             [path.to_owned()].into_iter().chain(once.filter(|_| own.is_some())).chain(of_docker).collect()
         }
@@ -89,7 +91,7 @@ fn meanings<'a>(name: &'a str, registry: Option<&str>, own: Option<&'a str>) -> 
     (namespace, paths.collect())
 }
 
-/// Returns the repository that releases make up under a name.
+/// Returns the virtual repository that releases provide under `name`, if any.
 pub(super) async fn of_releases(
     api: &Api,
     content: &Content,
@@ -102,7 +104,7 @@ pub(super) async fn of_releases(
     Ok(Some(content.read(move || released.find(&name, &blobs, now_ms)).await?))
 }
 
-/// Returns the repositories of the node's present plan.
+/// Returns the repositories derived from the node's current content plan.
 fn released(api: &Api) -> Arc<Released> {
     let holdings = holdings(api);
     let mut last = api.0.registry.released.lock().unwrap_or_else(PoisonError::into_inner);
@@ -111,7 +113,7 @@ fn released(api: &Api) -> Arc<Released> {
 }
 
 impl Found<'_> {
-    /// Returns the link of a key, and its file.
+    /// Resolves a tag or digest to its repository link and stored blob.
     fn link(&self, route: &Route, key: &Key) -> Result<(Link, BlobId), Error> {
         let link = self.repositories.iter().find_map(|repository| repository.link(key));
         let found = link.and_then(|link| Some((BlobId::new(&self.namespace, link.stored)?, link)));
@@ -129,7 +131,7 @@ impl Found<'_> {
         let read = self.content.read(move || {
             let bytes = blobs.read_manifest(&id, now_ms)?;
             let size = bytes.len() as u64;
-            // A slow client would keep a large manifest in memory.
+            // Stream large manifests from disk, so that a slow client does not pin them in memory.
             let body = if size > READ_BYTES {
                 stream(api, blobs.read(&id, now_ms)?.0, 0..size)
             } else {
@@ -147,7 +149,7 @@ impl Found<'_> {
         Ok((headers, body).into_response())
     }
 
-    /// Sends a blob, or a part of it. Clients check the digest, so the node hashes a blob only once in a run.
+    /// Serves a blob or a byte range of it. Clients verify the digest, so the node hashes a blob only once per run.
     async fn blob(
         &self,
         route: &Route,
@@ -240,7 +242,8 @@ impl Found<'_> {
         Ok(([(header::CONTENT_TYPE, INDEX)], filtered, AppendHeaders(next), index).into_response())
     }
 
-    /// Returns a manifest's entry in a list of referrers as JSON, unless it has another type or has not arrived yet.
+    /// Returns a manifest's entry for the referrers list as JSON, or `None` if its artifact type differs or it has not
+    /// been fetched yet.
     async fn referrer(&self, link: Link, artifact_type: Option<&str>) -> Result<Option<String>, BlobError> {
         let Some(id) = BlobId::new(&self.namespace, link.stored) else { return Ok(None) };
         let (blobs, now_ms) = (Arc::clone(&self.content.blobs), self.api.now_ms());
@@ -279,7 +282,7 @@ fn stream(api: Api, file: File, range: Range<u64>) -> Body {
     Body::from_stream(futures_util::stream::try_unfold((api, Arc::new(file), range), next))
 }
 
-/// Reads a `Range` of one part: RFC 9110, section 14.1.2. Returns `None` for a header that the node may ignore.
+/// Parses a single-range `Range` header (RFC 9110, section 14.1.2). Returns `None` for a header that may be ignored.
 fn part(header: &str, size: u64) -> Option<Range<u64>> {
     match header.strip_prefix("bytes=")?.trim().split_once('-')? {
         ("", length) => Some(size.saturating_sub(length.parse().ok()?)..size),
@@ -288,7 +291,7 @@ fn part(header: &str, size: u64) -> Option<Range<u64>> {
     }
 }
 
-/// Explains why the node cannot send a file to which it has a link.
+/// Builds the error for a linked manifest or blob that the node cannot read.
 fn not_read(route: &Route, key: &Key, error: BlobError) -> Error {
     match error {
         BlobError::Missing => Error::unknown(

@@ -1,4 +1,4 @@
-//! Pushes and deletions at a hub. Each is on disk when its client gets the answer.
+//! OCI registry pushes and deletions on a hub. Each is durable before the client gets its response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use super::route::{self, CONTENT_DIGEST, Route, Target};
 use crate::operations::content::{IDLE_TIMEOUT, planned, pushing};
 use crate::{Api, Caller};
 
-/// Bytes that the hub gathers for one write to the disk.
+/// Number of bytes buffered per disk write.
 const WRITE_BYTES: usize = 256 << 10;
-/// Most tags that one push of a manifest sets.
+/// Maximum number of tags that one manifest push may set.
 const TAGS_MAX: usize = 100;
 
-/// A request to a repository that the caller may write.
+/// Authorised write request to a repository.
 struct Push<'a> {
     api: &'a Api,
     content: &'a Content,
@@ -36,7 +36,7 @@ struct Push<'a> {
     name: Name,
 }
 
-/// Answers a request that changes something, or asks about an upload.
+/// Serves a registry request that writes, or that queries an upload's status.
 pub(super) async fn answer(
     api: &Api,
     caller: &Caller,
@@ -70,9 +70,9 @@ pub(super) async fn answer(
     }
 }
 
-/// Blobs.
+/// Blob uploads.
 impl Push<'_> {
-    /// Mounts a blob, takes a whole one, or begins an upload.
+    /// Mounts a blob from another repository, accepts a monolithic upload, or starts a chunked one.
     async fn begin(&self, body: Body) -> Result<Response, Error> {
         if let Some(link) = self.mountable().await? {
             return self.link_blob(link).await;
@@ -136,7 +136,8 @@ impl Push<'_> {
         Ok(on_disk(move || blobs.upload(&namespace)).await?)
     }
 
-    /// Appends a body to an upload of at most `bytes_max`. A body that breaks off or is too large ends the upload.
+    /// Appends a request body to an upload of at most `bytes_max` bytes. An interrupted or oversized body aborts the
+    /// upload.
     async fn receive(&self, mut upload: Upload, body: Body, bytes_max: u64) -> Result<Upload, Error> {
         let broken = |why: String| Error::invalid("BLOB_UPLOAD_INVALID", why);
         let check_size = |upload: &Upload, more: u64| {
@@ -153,8 +154,8 @@ impl Push<'_> {
         let mut bytes = vec![];
         loop {
             let part = timeout(IDLE_TIMEOUT, parts.next()).await;
-            let part = part.map_err(|_| broken(format!("no bytes came for {} s", IDLE_TIMEOUT.as_secs())))?;
-            let part = part.transpose().map_err(|error| broken(format!("the push broke off: {error}")))?;
+            let part = part.map_err(|_| broken(format!("no data received for {} s", IDLE_TIMEOUT.as_secs())))?;
+            let part = part.transpose().map_err(|error| broken(format!("the push was interrupted: {error}")))?;
             bytes.extend_from_slice(part.as_deref().unwrap_or_default());
             check_size(&upload, bytes.len() as u64)?;
             if bytes.len() >= WRITE_BYTES || (part.is_none() && !bytes.is_empty()) {
@@ -169,7 +170,7 @@ impl Push<'_> {
         }
     }
 
-    /// Lets an upload wait, and tells the client where to go on.
+    /// Parks an upload until its next request, and responds with its location and progress.
     fn wait(&self, id: &str, upload: Upload, status: StatusCode) -> Response {
         let headers = [
             (header::LOCATION, format!("/v2/{}/blobs/uploads/{id}", self.route.name)),
@@ -196,7 +197,7 @@ impl Push<'_> {
     }
 }
 
-/// Manifests.
+/// Manifest pushes and deletions.
 impl Push<'_> {
     async fn manifest(&self, key: &Key, headers: &HeaderMap, body: Body) -> Result<Response, Error> {
         let invalid = |why: String| Error::invalid("MANIFEST_INVALID", why);
@@ -210,7 +211,7 @@ impl Push<'_> {
             ));
         }
         let tags = names.iter().map(|tag| route::tag(tag)).collect::<Result<Vec<Key>, _>>()?;
-        // The manifest goes to disk first, so that slow clients hold no memory.
+        // Write the manifest to disk first, so that slow clients do not pin memory.
         let upload = self.receive(self.new_upload().await?, body, MANIFEST_BYTES_MAX).await?;
         let _turn = self.api.0.registry.uploads.parse().await;
         let read = on_disk(move || upload.read().map(|bytes| (upload, bytes)));
@@ -246,7 +247,8 @@ impl Push<'_> {
             .into_response())
     }
 
-    /// Links the children that only a release has under this name. A client finds them, and so does not push them.
+    /// Links into the repository those of a manifest's children that only a release provides under this name. Clients
+    /// see them as present, and so do not push them.
     async fn adopt(&self, outline: &Outline) -> Result<(), Error> {
         let Some(released) = of_releases(self.api, self.content, self.name.clone()).await? else {
             return Ok(());
@@ -272,7 +274,7 @@ impl Push<'_> {
         self.write(adopted.into_iter().map(|(key, link)| (key, Some(link))).collect()).await
     }
 
-    /// Returns the files of a manifest's children. The repository must have all of them.
+    /// Returns the stored digests of a manifest's children, and fails if the repository lacks any.
     async fn children(&self, outline: &Outline) -> Result<Vec<Digest>, Error> {
         let lacks = |digest: String| {
             Error::invalid("MANIFEST_BLOB_UNKNOWN", format!("{} lacks {digest}", self.route.name))
@@ -290,7 +292,8 @@ impl Push<'_> {
         }
     }
 
-    /// Has blobs stay for another day, so that none goes before a manifest names it. Returns one that is gone.
+    /// Retains blobs for another day, so that none is evicted before a manifest references it. Returns the digest of
+    /// the first missing one, if any.
     async fn renew(&self, digests: Vec<Digest>) -> Result<Option<Digest>, Error> {
         let (blobs, namespace, now_ms) =
             (Arc::clone(&self.content.blobs), self.name.namespace.clone(), self.api.now_ms());
@@ -305,7 +308,8 @@ impl Push<'_> {
         .await
     }
 
-    /// Removes a key from the repository. What a release names stays, under the release's own names.
+    /// Deletes a tag, manifest or blob link from the repository. Content that a release references remains available
+    /// under the release's names.
     async fn delete(&self, key: &Key) -> Result<Response, Error> {
         let what = described(self.route, key);
         if self.content.repositories.link(&self.name, key).is_none() {

@@ -10,31 +10,31 @@ use crate::http::request::query;
 /// The header that names the digest of a manifest or a blob.
 pub(super) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 
-/// A request's path and query.
+/// Parsed path and query of a registry request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Route {
-    /// The repository, as the client names it.
+    /// Repository name as the client gave it.
     pub(super) name: String,
     pub(super) target: Target,
     parameters: Vec<(String, String)>,
 }
 
-/// What a request is about.
+/// Endpoint that a registry request addresses within a repository.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Target {
     /// A tag, a manifest or a blob.
     Key(Key),
     Tags,
     Referrers(AnyDigest),
-    /// The place at which uploads begin.
+    /// The `blobs/uploads` endpoint, which starts an upload.
     Uploads,
     Upload(String),
 }
 
 impl Route {
-    /// Reads a path below `/v2`. Returns `None` for `/v2/` itself.
+    /// Parses a path below `/v2`. Returns `None` for `/v2/` itself.
     ///
-    /// A name may have slashes, and parts such as `blobs`. So the end of the path decides.
+    /// A repository name may contain slashes and segments such as `blobs`, so the path is matched from its end.
     pub(super) fn of(uri: &Uri) -> Result<Option<Self>, Error> {
         let path = uri
             .path()
@@ -77,12 +77,12 @@ impl Route {
     }
 }
 
-/// Reads a digest.
+/// Parses a digest, or fails with `DIGEST_INVALID`.
 pub(super) fn digest(text: &str) -> Result<AnyDigest, Error> {
     text.parse().map_err(|why: String| Error::invalid("DIGEST_INVALID", why))
 }
 
-/// Reads a tag that a client wants to write.
+/// Validates a tag that a client wants to write.
 pub(super) fn tag(text: &str) -> Result<Key, Error> {
     let wrong = || Error::invalid("MANIFEST_INVALID", "a tag has up to 128 letters, digits and . _ -");
     is_tag(text).then(|| Key::Tag(text.to_owned())).ok_or_else(wrong)

@@ -1,4 +1,4 @@
-//! The uploads that clients have begun. A restart ends them, and so does an hour without a request.
+//! In-progress registry uploads. They are discarded on restart, or after an hour without a request.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,18 +11,18 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::error::Error;
 
-/// Most uploads of one namespace that wait for their next request.
+/// Maximum number of uploads per namespace that are waiting for their next request.
 const WAITING_MAX: usize = 1_024;
-/// Most pushes of one namespace that run at a time. Each buffers some 300 KiB.
+/// Maximum number of concurrent push requests per namespace. Each buffers about 300 KiB.
 const RUNNING_MAX: usize = 512;
-/// Most pushed manifests that the hub holds in memory at a time. Further ones wait on disk.
+/// Maximum number of pushed manifests in memory at a time. Further ones wait on disk.
 const MANIFESTS_PARSED_MAX: usize = 4;
-/// Time after which an upload without a request ends, in milliseconds.
+/// Idle timeout of an upload, in milliseconds.
 const IDLE_MS_MAX: u64 = 3_600_000;
 
 /// The unfinished pushes of a hub.
 pub(in crate::operations) struct Uploads {
-    /// The uploads that wait for their next request, by repository and id, each with the time of its last one.
+    /// Uploads that are waiting for their next request, by repository and id, each with the time of its last request.
     waiting: Mutex<BTreeMap<(Name, String), (Upload, u64)>>,
     running: Shares<String>,
     parsing: Semaphore,
@@ -45,7 +45,7 @@ impl Uploads {
         all.retain(|_, (_, last_ms)| now_ms.saturating_sub(*last_ms) < IDLE_MS_MAX);
     }
 
-    /// Takes one of a namespace's slots for running requests.
+    /// Acquires one of a namespace's slots for concurrent push requests.
     pub(super) fn run(&self, namespace: &str) -> Result<Share<String>, Error> {
         self.running.take(namespace.to_owned(), "pushes").ok_or_else(|| {
             let why = format!("the namespace has {RUNNING_MAX} running pushes");
@@ -53,12 +53,12 @@ impl Uploads {
         })
     }
 
-    /// Waits for a turn to hold a manifest in memory.
+    /// Acquires a permit to load a manifest into memory.
     pub(super) async fn parse(&self) -> SemaphorePermit<'_> {
         self.parsing.acquire().await.expect("the semaphore is never closed")
     }
 
-    /// Ends idle uploads, and returns the id for a further one.
+    /// Expires idle uploads and allocates the id of a new one. Fails with 429 if the namespace has too many.
     pub(super) fn admit(&self, namespace: &str, now_ms: u64) -> Result<String, Error> {
         self.expire(now_ms);
         let all = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -71,7 +71,7 @@ impl Uploads {
         Ok(format!("{:032x}", u128::from_be_bytes(id)))
     }
 
-    /// Lets an upload wait for its next request.
+    /// Stores an upload until its next request.
     pub(super) fn put(&self, name: &Name, id: &str, upload: Upload, now_ms: u64) {
         self.waiting
             .lock()
@@ -79,7 +79,7 @@ impl Uploads {
             .insert((name.clone(), id.to_owned()), (upload, now_ms));
     }
 
-    /// Takes an upload for one request. Other requests do not find it meanwhile.
+    /// Removes an upload for exclusive use by one request. Concurrent requests for it fail as unknown.
     pub(super) fn take(&self, name: &Name, id: &str) -> Result<Upload, Error> {
         let found = self
             .waiting

@@ -1,4 +1,4 @@
-//! `GET /v1/activity`: the open rollouts of a namespace, and how far the newest changes of people have come.
+//! `GET /v1/activity`: the open rollouts of a namespace, and the propagation progress of its newest changes by users.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,14 @@ use crate::http::status_error::StatusError;
 use crate::kubernetes::selector::LabelSelector;
 use crate::{Api, Caller};
 
-/// Most changes, and most rollouts, of one answer.
+/// Maximum number of changes, and of rollouts, per response.
 const SHOWN_MAX: usize = 8;
 
-/// The last count. Many open pages ask for it at once, and share it.
+/// Cache of the last progress count, shared by all open web UI pages.
 #[derive(Default)]
 pub(crate) struct LastCount(tokio::sync::Mutex<Option<Count>>);
 
-/// The time of a count, the changes that it covers, and the result for each.
+/// Time of a progress count, the events that it covers, and the result for each.
 type Count = (Instant, Vec<EventId>, Vec<Value>);
 
 #[derive(Deserialize)]
@@ -83,7 +83,8 @@ pub(super) async fn shared_count(api: &Api, events: Vec<Arc<Event>>) -> Result<V
             let begun = Instant::now();
             let counted = count(api, events, &LabelSelector::default()).await?;
             let changes: Vec<Value> = counted.iter().map(|progress| progress.to_json(api.now_ms())).collect();
-            // A hub that does not answer makes a count slow. The waiting requests must not each repeat it.
+            // An unresponsive hub makes counting slow. Date a slow result from its end, so that waiting requests reuse
+            // it.
             let at =
                 if begun.elapsed() > Duration::from_millis(KEPT_MS / 2) { Instant::now() } else { begun };
             *last = Some((at, ids, changes.clone()));

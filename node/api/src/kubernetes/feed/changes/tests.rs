@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::kubernetes::feed::object::Written;
 
-/// What a naive server knows: each object with its tier, its document's content and its status.
+/// Reference model of a feed: each object with its tier, its document's content and its status.
 type Model = BTreeMap<Name, Known>;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -29,7 +29,7 @@ impl Known {
     }
 }
 
-/// A client that lists once, and then applies events. It may be away for long.
+/// Model of a Kubernetes informer, which lists once and then applies watch events, possibly with a long lag.
 struct Informer {
     /// The only tier that the client selects, or all.
     tier: Option<u64>,
@@ -44,7 +44,7 @@ impl Informer {
         Self { tier, number: changes.last(), objects }
     }
 
-    /// Applies up to `limit` events. The event types have to fit what the client holds.
+    /// Applies up to `limit` events, asserting that each event type is consistent with the informer's cache.
     fn watch(&mut self, changes: &Changes, limit: usize) {
         for change in changes.after(self.number).unwrap().take(limit) {
             assert!(change.number > self.number, "versions ascend");
