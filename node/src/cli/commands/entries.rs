@@ -1,4 +1,4 @@
-//! `entries` lists, reads, writes and follows what the programs of a site keep in their store.
+//! `entries` lists, reads, writes and follows the data that a site's applications keep in the embedded store.
 
 mod follow;
 
@@ -18,10 +18,10 @@ use crate::cli::output::note::steers;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, pretty_json, print, render_objects};
 
-/// Most characters of a value in a table.
+/// Maximum number of characters of a value in a table cell.
 const VALUE_CHARS_MAX: usize = 100;
 
-/// List, read, write and follow the entries and logs of a site's programs
+/// List, read, write and follow the entries and logs of a site's applications
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -85,12 +85,12 @@ pub enum Entries {
 pub struct EntrySite {
     /// NAME or site/NAME
     site: String,
-    /// Use an edge that has never received the site's entries from a hub
+    /// Proceed even if the edge has not yet received the site's entries from a hub
     #[arg(long)]
     allow_incomplete: bool,
 }
 
-/// A value for an entry or a log.
+/// Arguments of `entries put` and `entries append`.
 #[derive(Debug, Args)]
 pub struct EntryWrite {
     #[command(flatten)]
@@ -202,7 +202,7 @@ fn parse_output(form: Option<&str>) -> Result<Output, Failure> {
     Output::parse(form.unwrap_or_default()).map_err(|error| Failure::Usage(error.to_string()))
 }
 
-/// Shows line ends and other characters that control a terminal as escapes, so that a text cannot pose as another row.
+/// Escapes newlines and terminal control characters, so that a string cannot spoof another row.
 fn escaped(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {

@@ -27,32 +27,32 @@ pub struct Daemon {
     /// The address to serve the API on; port 0 takes a free one [default: 127.0.0.1:7421]
     #[arg(long, value_name = "ADDR", env = "DRIFTLESS_API", value_parser = address)]
     pub api: Option<SocketAddr>,
-    /// Most bytes a second to send to each peer, on average; policy goes first [default: what the link carries]
+    /// Limit on the average bytes per second sent to each peer; policy changes are sent first [default: unlimited]
     #[arg(long, value_name = "BYTES", env = "DRIFTLESS_RATE_LIMIT")]
     pub rate_limit: Option<NonZeroU64>,
-    /// Ping a link after this time of silence [default: 5s]
+    /// Ping a link after it has been idle for this long [default: 5s]
     ///
-    /// The pings let sites notice a restarted hub, and let hubs notice a dead site.
+    /// Pings let sites detect a restarted hub, and hubs a dead site.
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_PING_EVERY")]
     pub ping_every: Option<String>,
-    /// Read the whole store back within this time, to find data that the disk lost [default: 24h]
+    /// Scrub the whole store within this period, to detect data lost on disk [default: 24h]
     #[arg(long, value_name = "TIME", env = "DRIFTLESS_SCRUB_WITHIN")]
     pub scrub_within: Option<String>,
-    /// Most bytes of charts, manifests and images, as in 20GB [default: half of the disk]
+    /// Maximum disk space for charts, manifests and images, such as 20GB [default: half of the disk]
     #[arg(long, value_name = "SIZE", env = "DRIFTLESS_CONTENT_LIMIT")]
     pub content_limit: Option<String>,
-    /// The share of the disk that charts, manifests and images leave free [default: 10%]
+    /// Percentage of the disk that charts, manifests and images must leave free [default: 10%]
     #[arg(long, value_name = "PERCENT", env = "DRIFTLESS_CONTENT_KEEP_FREE")]
     pub content_keep_free: Option<String>,
-    /// The database for a new store: sled or redb [default: sled]
+    /// Storage engine for a new store: sled or redb [default: sled]
     ///
-    /// An existing store keeps its own database. To change it, see migrate-store.
+    /// An existing store keeps its engine. To change it, see migrate-store.
     #[arg(long, value_name = "ENGINE", env = "DRIFTLESS_STORE")]
     pub store: Option<StoreEngine>,
     /// A TOML file with settings
     #[arg(long, value_name = "FILE", env = "DRIFTLESS_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Stop when standard input ends
+    /// Exit when standard input is closed
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
 }
@@ -98,7 +98,7 @@ fn read_token(given: String) -> Result<String, Failure> {
     Ok(text.trim().to_owned())
 }
 
-/// Parses the limits of content from flags or a settings file.
+/// Parses the `content-limit` and `content-keep-free` settings.
 pub(in crate::cli::commands) fn content(
     limit: Option<String>,
     keep_free: Option<String>,
@@ -116,7 +116,7 @@ pub(in crate::cli::commands) fn content(
     Ok(limits)
 }
 
-/// Parses a duration from a flag or a settings file.
+/// Parses the positive duration of the setting `name`, or returns `default` if it is not set.
 pub(in crate::cli::commands) fn duration(
     name: &str,
     text: Option<String>,
@@ -129,7 +129,8 @@ pub(in crate::cli::commands) fn duration(
     }
 }
 
-/// Refuses a name that the first start would keep for good. Later starts compare it with the identity.
+/// At the first start, checks that a name which becomes permanent is a DNS label. Later starts compare it with the
+/// identity instead.
 pub(in crate::cli::commands) fn first_name(
     setting: &str,
     name: Option<&str>,

@@ -15,13 +15,14 @@ use crate::cli::output::table::align;
 use crate::cli::output::text_diff::unified;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Most sites that a line names.
+/// Maximum number of sites named in one line of output.
 const NAMED_MAX: usize = 3;
 
-/// Show the values that sites have at a path, or the sites that have one value
+/// Show the distribution of values at a path across sites, or the sites with one value
 ///
-/// A site counts as running a value once it has reported a configuration with it. The node knows the configurations
-/// that some site should run now. For a site with another one, ask `driftless render site/NAME --active`.
+/// A site counts as running a value once it has reported a configuration that contains it. The node knows only the
+/// configurations that are currently desired for some site; for a site that runs another one, use
+/// `driftless render site/NAME --active`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -113,7 +114,7 @@ pub struct Compare {
     pub site: String,
     /// site/NAME
     pub other: String,
-    /// Compare what the sites run, instead of what they should run
+    /// Compare the active configurations instead of the desired ones
     #[arg(long)]
     pub active: bool,
 }

@@ -1,4 +1,4 @@
-//! `drift` shows where sites differ from their configuration, and turns differences into exceptions.
+//! `drift` shows where sites differ from their configuration, and accepts differences as overrides.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, note, print, render_objects};
 
-/// Show where sites differ from their configuration, or accept that
+/// Show where sites have drifted from their configuration, or accept the drift
 ///
-/// An edge compares its rendered files and the output of its --check command with what it applied. A site that is
-/// offline, or observes nothing, is Unknown and never counts as compliant.
+/// An edge compares its rendered files and the output of its --check command with the configuration that it applied. A
+/// site that is offline or observes nothing is Unknown, and never counts as compliant.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -36,7 +36,7 @@ pub enum Drift {
         #[arg(long, short, value_name = "FORM")]
         output: Option<String>,
     },
-    /// Show the present and the last past differences of a site
+    /// Show a site's current and recently resolved differences
     Show {
         /// The site
         site: String,
@@ -44,7 +44,7 @@ pub enum Drift {
         #[arg(long, short, value_name = "FORM")]
         output: Option<String>,
     },
-    /// Make the observed values an exception of the site
+    /// Accept the observed values by creating an override for the site
     Accept(Accept),
 }
 
@@ -54,18 +54,18 @@ pub enum Drift {
 pub struct Accept {
     /// The site
     pub site: String,
-    /// The paths, also of differences that the edge has restored; all present ones unless given
+    /// Paths to accept, including those that the edge has restored [default: all current differences]
     pub paths: Vec<String>,
-    /// The time until the exception ends, from now on
+    /// Duration from now until the override expires
     #[arg(long = "for", value_name = "DURATION", group = "end")]
     pub lasts: Option<String>,
-    /// The time at which the exception ends, as in 2027-01-01T00:00:00Z
+    /// Time at which the override expires, such as 2027-01-01T00:00:00Z
     #[arg(long, value_name = "TIME", group = "end")]
     pub until: Option<String>,
-    /// Let the exception last until it is deleted
+    /// Keep the override until it is deleted
     #[arg(long, group = "end")]
     pub permanent: bool,
-    /// The reason, which the exception also keeps, and the dry run.
+    /// The reason, which is also stored in the override, and the dry run.
     #[command(flatten)]
     pub intent: Intent,
 }
@@ -90,7 +90,8 @@ impl Accept {
         let shown = show(session, &self.site).await?;
         let values = self.values(&shown)?;
         let site = text(&shown["site"]);
-        // Each acceptance has its own reason and end, and must win over the site's earlier exceptions.
+        // Each acceptance is a new override with its own reason and expiry, and must outrank the site's earlier
+        // overrides.
         let overrides = Resource::of_kind(Kind::Override).path(Some(&session.namespace), None);
         let overrides = session.list(&overrides, false).await?;
         let own = |name: &Value| text(name).strip_prefix(site)?.strip_prefix('.').map(str::to_owned);
@@ -118,7 +119,7 @@ impl Accept {
         set.run(session).await
     }
 
-    /// Returns what the exception writes, by path.
+    /// Returns the values that the override sets, by path.
     fn values(&self, shown: &Value) -> Result<BTreeMap<Vec<String>, Value>, Failure> {
         let refused = |why: String| {
             Failure::Refused(format!("{why}; see `driftless drift show {}`. Nothing was changed.", self.site))
@@ -178,7 +179,7 @@ async fn list(session: &Session, selector: Option<&str>) -> Result<Value, Failur
     Ok(json!({"counts": counts, "sites": sites}))
 }
 
-/// Returns the verdict on a site, with the differences in the reports of its nodes.
+/// Returns a site's compliance state, with the differences from its nodes' drift reports.
 async fn show(session: &Session, site: &str) -> Result<Value, Failure> {
     let name = parse_of_kind(site, Kind::Site)?;
     let path =

@@ -1,4 +1,4 @@
-//! `limit` shows and sets how many sites one change may reach in a namespace.
+//! `limit` shows and sets the maximum number of sites that one change may affect in a namespace.
 
 use clap::Args;
 use driftless_core::name::Kind;
@@ -14,11 +14,11 @@ use crate::cli::output::print;
 /// The word that removes a limit.
 const NONE: &str = "none";
 
-/// Show or set how many sites one change may reach in the namespace
+/// Show or set the maximum number of sites that one change may affect in the namespace
 ///
-/// Hubs hold every client to this limit: kubectl, imports and programs too. A change passes it with --max-sites NUMBER,
-/// or with the annotation driftless.dev/max-sites. The history records that number. A namespace has no limit until you
-/// set one.
+/// Hubs enforce this limit for every client, including kubectl, imports and service accounts. A change can exceed it
+/// with --max-sites NUMBER or the annotation driftless.dev/max-sites, and the history records that number. A namespace
+/// has no limit until you set one.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

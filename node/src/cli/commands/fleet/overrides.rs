@@ -21,10 +21,10 @@ use crate::cli::failure::Failure;
 use crate::cli::manifest::arguments::parse_assignment;
 use crate::cli::output::print;
 
-/// Make, list and end exceptions
+/// Set, list and delete overrides
 ///
-/// SITE.NAME is an exception for one site. A name without a dot is an exception for all sites that a selector
-/// matches. SITE.local holds the settings that people at the site make, within the limits that the site allows.
+/// SITE.NAME is an override for one site. A name without a dot is an override for all sites that its selector matches.
+/// SITE.local contains the settings that users at the site make, within the bounds that the site allows.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -37,53 +37,53 @@ Examples:
   driftless override list store-17
   driftless override delete store-17.tills --reason 'till is gone'")]
 pub enum Overrides {
-    /// Set values at some sites; the exception keeps its other values
+    /// Set values in an override, creating it if needed and keeping its other values
     Set(Box<Set>),
-    /// Show exceptions: all, or those that apply to a site
+    /// List all overrides, or those that apply to a site
     List(List),
-    /// End exceptions
+    /// Delete overrides
     Delete(End),
 }
 
 /// Arguments of `override set`.
 #[derive(Debug, Args)]
 pub struct Set {
-    /// The exception: SITE.NAME, SITE.local, or a name without a dot for many sites
+    /// Name of the override: SITE.NAME, SITE.local, or a name without a dot for many sites
     pub name: String,
-    /// PATH=VALUE to set a value, PATH- to leave it to the profiles again
+    /// PATH=VALUE to set a value, or PATH- to stop overriding it
     #[arg(value_name = "CHANGE")]
     pub changes: Vec<String>,
-    /// Let the changes patch this object of the cluster, as in apps/Deployment/pos/till
+    /// Apply the changes to this Kubernetes object, such as apps/Deployment/pos/till
     #[arg(long, value_name = "KEY")]
     pub object: Option<ObjectKey>,
-    /// Further values, which another command sets. Each path begins with `values` or `objects`.
+    /// Additional values, set by `drift accept`. Each path begins with `values` or `objects`.
     #[arg(skip)]
     pub(super) values: Vec<(Vec<String>, Value)>,
     /// Give a variable a value; may be repeated
     #[arg(long = "var", value_name = "NAME=VALUE")]
     pub vars: Vec<String>,
-    /// The labels of the sites, as in class=store,country=nl; for a new exception of many sites
+    /// Label selector of a new override for many sites, such as class=store,country=nl
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
     /// Apply to all sites of the namespace
     #[arg(long, conflicts_with = "selector")]
     pub all_sites: bool,
-    /// The time until the exception ends, from now on
+    /// Duration from now until the override expires
     #[arg(long = "for", value_name = "DURATION", conflicts_with_all = ["until", "permanent"])]
     pub lasts: Option<String>,
-    /// The time at which the exception ends, as in 2027-01-01T00:00:00Z
+    /// Time at which the override expires, such as 2027-01-01T00:00:00Z
     #[arg(long, value_name = "TIME", conflicts_with = "permanent")]
     pub until: Option<String>,
-    /// Let the exception last until it is deleted
+    /// Keep the override until it is deleted
     #[arg(long)]
     pub permanent: bool,
-    /// The priority within the exception's layer; higher wins
+    /// Priority within the override's layer; higher wins
     #[arg(long, value_name = "0-1000")]
     pub priority: Option<u16>,
-    /// The person or team that answers for the exception
+    /// Person or team responsible for the override
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,
-    /// The reason, which the exception also keeps, and the dry run.
+    /// The reason, which is also stored in the override, and the dry run.
     #[command(flatten)]
     pub intent: Intent,
     /// The limit on affected sites.
@@ -94,7 +94,7 @@ pub struct Set {
 /// Arguments of `override list`.
 #[derive(Debug, Args)]
 pub struct List {
-    /// A site: lists the exceptions that apply to it, lowest layer first; all of the namespace unless given
+    /// List only the overrides that apply to this site, lowest layer first [default: all in the namespace]
     #[arg(conflicts_with = "all_namespaces")]
     pub site: Option<String>,
     /// Include all namespaces
@@ -108,7 +108,7 @@ pub struct List {
 /// Arguments of `override delete`.
 #[derive(Debug, Args)]
 pub struct End {
-    /// The exceptions to end
+    /// The overrides to delete
     #[arg(required = true)]
     pub names: Vec<String>,
     /// The options for the deletion.
@@ -150,8 +150,8 @@ impl Set {
         print::out(&format!("{} {said}{}\n", resource.reported(&name), self.intent.suffix()))
     }
 
-    /// Returns the new state of the exception. An existing one keeps all values that the arguments do not name. Its
-    /// version makes the node refuse if others have changed it meanwhile.
+    /// Returns the Override resource to write. An existing one keeps the values that the arguments do not name, and its
+    /// resource version, so the node rejects the write after a concurrent change.
     fn wanted(
         &self,
         name: &str,
@@ -177,7 +177,7 @@ impl Set {
             spec.insert("reason".to_owned(), json!(reason));
         }
         if !spec.contains_key("reason") {
-            return Err(Failure::Usage("an exception needs a reason: --reason TEXT".to_owned()));
+            return Err(Failure::Usage("an override needs a reason: --reason TEXT".to_owned()));
         }
         self.write_end(spec, before.is_none(), now_ms)?;
         self.write_sites(spec)?;
@@ -217,7 +217,7 @@ impl Set {
             (None, None) if self.permanent => ("permanent", json!(true)),
             (None, None) if is_new => {
                 return Err(Failure::Usage(
-                    "when does the exception end? --for 72h, --until TIME, or --permanent".to_owned(),
+                    "when does the override expire? --for 72h, --until TIME, or --permanent".to_owned(),
                 ));
             }
             (None, None) => return Ok(()),
@@ -348,7 +348,8 @@ fn set(map: &mut Map<String, Value>, keys: &[String], value: Value) -> Result<()
     match map.entry(first.clone()).or_insert_with(|| json!({})) {
         Value::Object(inner) => set(inner, rest, value),
         other => Err(Failure::Usage(format!(
-            "the exception says {other} at {first:?}, so nothing can be set below it; take that back first, with {first}-"
+            "the override has {other} at {first:?}, so nothing can be set below it; remove that first, with \
+             {first}-"
         ))),
     }
 }

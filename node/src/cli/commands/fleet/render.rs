@@ -29,12 +29,12 @@ pub struct Render {
     /// The output format
     #[arg(long, value_enum, default_value_t = Format::Yaml)]
     pub format: Format,
-    /// Print the configuration that the site runs, instead of the desired one
+    /// Print the active configuration instead of the desired one
     ///
-    /// A hub finds that configuration in its history, by the hash that the site reports. It says so if it cannot.
+    /// A hub looks it up in its history by the hash that the site reports, and fails if it cannot find it.
     #[arg(long)]
     pub active: bool,
-    /// Only the values below this path, as an application's chart takes them
+    /// Print only the values below this path, as an application's chart expects them
     #[arg(long)]
     pub path: Option<String>,
     /// The ConfigMap's name; SITE-config unless given

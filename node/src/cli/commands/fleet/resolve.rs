@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::manifest::read;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show what a site should run: its values and applications
+/// Show a site's desired configuration: its values and applications
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -30,7 +30,7 @@ pub struct Resolve {
     /// yaml, json, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,…
     #[arg(long, short, value_name = "FORM", default_value = "yaml")]
     pub output: String,
-    /// Show the configuration as it was then: a time, a duration before now, or an event
+    /// Show the configuration at a past point: a time, a duration before now, or an event
     #[arg(long, value_name = "TIME|AGO|EVENT")]
     pub at: Option<String>,
     /// Resolve as if these manifests were applied; may be repeated

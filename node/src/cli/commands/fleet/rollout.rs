@@ -1,4 +1,5 @@
-//! `rollout` starts, watches and steers rollouts. Each change is a patch of the `Rollout`, as kubectl can send it.
+//! `rollout` starts, watches and controls rollouts. Each control command is a patch of the `Rollout` that kubectl could
+//! also send.
 
 pub(in crate::cli) mod start;
 mod status;
@@ -16,10 +17,10 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{note, print};
 
-/// Bring a change to the sites in waves, watch it, and take it back
+/// Roll out a change to sites in waves, watch it, and roll it back
 ///
-/// A rollout moves a profile to another revision, or a channel of an app to another version. `apply --rollout` makes
-/// the change and starts the rollout in one step.
+/// A rollout moves a profile to another revision, or an app's channel to another version. `apply --rollout` makes the
+/// change and starts the rollout in one step.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -31,33 +32,33 @@ Examples:
 pub enum Rollouts {
     /// Roll out the edits of a pinned profile, an earlier revision, or a version of an app
     Start(Box<start::Start>),
-    /// Show the progress until the rollout ends or stops; exit code 1 unless it finishes
+    /// Watch the progress until the rollout finishes or stops; exits with 1 unless it finishes
     Status(status::Status),
-    /// Admit no further site; sites keep what they run
+    /// Stop admitting further sites; sites keep their current configuration
     Pause(Steer),
-    /// Go on after a pause
+    /// Resume a paused rollout
     Resume {
         /// The rollout.
         #[command(flatten)]
         steer: Steer,
-        /// A new budget: how many of the admitted sites may fail
+        /// New failure budget: how many of the admitted sites may fail
         #[arg(long, value_name = "NUMBER|PERCENT", value_parser = start::portion)]
         max_failed: Option<Value>,
     },
-    /// End the soak time of the present wave, and approve the next one
+    /// Skip the rest of the current wave's soak time, and approve the next wave
     Promote {
         /// The rollout.
         #[command(flatten)]
         steer: Steer,
-        /// Move all sites now, whatever the waves and budgets say
+        /// Update all sites now, ignoring waves and budgets
         #[arg(long)]
         full: bool,
     },
-    /// End the rollout; sites keep what they run
+    /// Abort the rollout; sites keep their current configuration
     Abort(Steer),
-    /// Take the change back at all sites, also after the rollout has finished
+    /// Roll the change back at all sites, even after the rollout has finished
     Undo(Steer),
-    /// Let the hub that this command talks to coordinate the rollout
+    /// Make the hub that this command connects to the rollout's coordinator
     Takeover(Steer),
     /// List rollouts, oldest first
     History {
@@ -106,7 +107,7 @@ impl Rollouts {
     }
 }
 
-/// Names the present wave in a promotion, and refuses a patch that would have no effect.
+/// Completes a promotion patch with the current wave, and rejects a patch that would have no effect.
 fn fit(spec: &mut Value, progress: &Value) -> Result<(), Failure> {
     let phase = text(&progress["phase"]);
     let refused = |why: String| {
@@ -147,7 +148,7 @@ async fn history(session: &Session, subject: Option<&str>) -> Result<(), Failure
     print::out(&align(&lines))
 }
 
-/// Returns the name of the rollout that an argument means.
+/// Resolves an argument to a rollout's name. A profile or app selects its running rollout, or else its latest.
 async fn find(session: &Session, argument: &str) -> Result<String, Failure> {
     if let Ok(name) = parse_of_kind(argument, Kind::Rollout) {
         return Ok(name);

@@ -40,21 +40,21 @@ pub enum Site {
         #[arg(long, value_name = "TEXT", default_value = "the machine was replaced")]
         reason: String,
     },
-    /// Drop all data of closed sites on every hub, and revoke their nodes' keys
+    /// Permanently delete all data of closed sites on every hub, and revoke their nodes' keys
     ///
-    /// Run this at the hub that holds the fleet's authority. Every hub drops the site, its overrides, members,
-    /// machines and their history. Hubs that hear of it late do so, too. You cannot undo this, and no node can bring
-    /// the data back.
+    /// Run this at the hub with the fleet's authority key. Every hub deletes the site, its overrides, members, machines
+    /// and their history, including hubs that learn of it late. This cannot be undone, and no node can restore the
+    /// data.
     ///
-    /// The site's nodes keep the data on their own disks. You can create a new site with this name at any time. Its
+    /// The site's nodes keep the data on their own disks. You can create a new site with the same name at any time; its
     /// machines then join with a new token.
     ///
-    /// To take a site out of configuration and keep its history, delete it instead.
+    /// To stop configuring a site but keep its history, delete it instead.
     Decommission {
         /// The sites
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
-        /// Include sites whose nodes were heard a moment ago: they keep running with their data, and get no more
+        /// Also decommission sites that were seen recently; they keep running with their data, but receive no more
         /// changes
         #[arg(long)]
         online: bool,
@@ -118,7 +118,7 @@ impl Site {
     }
 }
 
-/// Asks the person at the terminal.
+/// Prompts for confirmation at the terminal, and fails unless the answer is "yes".
 fn confirm(sites: &[String]) -> Result<(), Failure> {
     crate::cli::output::note::note(&format!(
         "This drops all data and history of {} on every hub, for good. Type yes to go on:",

@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::short::short;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Age from which the reports of other hubs about their sites are marked as old.
+/// Age in milliseconds at which other hubs' reports about their sites are marked as stale.
 const OLD_MS: u64 = 5_000;
 
 /// Show the fleet at a glance: sites by freshness, peers, conflicts, and the progress of recent changes

@@ -1,4 +1,4 @@
-//! `trace` shows how far a change has come, hop by hop, and the reason where it stopped.
+//! `trace` shows how far a change has propagated, hop by hop, and why it has stopped.
 
 use clap::Args;
 use driftless_core::name::Kind;
@@ -14,10 +14,10 @@ use crate::cli::output::short::short;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Fewest hex digits of an argument that names an event. Shorter ones name a kind.
+/// Minimum number of hex digits for an argument to count as an event id rather than a kind.
 const EVENT_CHARS_MIN: usize = 8;
 
-/// Show where a change is: at each hub and each site, and why it is not further
+/// Show how far a change has propagated to each hub and site, and what blocks it
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -58,7 +58,7 @@ impl Trace {
     }
 }
 
-/// Most sites with their own line. The others are counted by state and reason.
+/// Maximum number of sites listed individually. The rest are summarised by state and reason.
 const SITES_TOLD_MAX: usize = 20;
 
 /// Returns whether an argument names an event.

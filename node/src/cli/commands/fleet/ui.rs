@@ -1,8 +1,8 @@
-//! `ui` opens the page of a node, signed in.
+//! `ui` opens a node's web UI in a browser, already signed in.
 //!
-//! Browsers know no Ed25519, so they can neither verify a node nor show a client certificate. This command does
-//! both. It begins a session, and passes connections from loopback on to the node. These carry no credential of
-//! their own, so other users of this machine gain nothing by them.
+//! Browsers do not support Ed25519 in TLS, so they can neither verify a node nor present a client certificate. This
+//! command does both: it creates a login session, and proxies loopback connections to the node. The proxied connections
+//! carry no credentials of their own, so other users of this machine gain no access through them.
 
 use std::net::Ipv4Addr;
 use std::process::Stdio;
@@ -19,13 +19,13 @@ use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::{note, print};
 
-/// Most connections at a time. Further ones wait.
+/// Maximum number of concurrent browser connections; further ones wait.
 const CONNECTIONS_MAX: usize = 512;
 
-/// Open the node's page in a browser, signed in with your credentials
+/// Open the node's web UI in a browser, signed in with your credentials
 ///
-/// The command prints an address on this machine, and serves it until Ctrl-C. The address signs one browser in, for 8
-/// hours at most. BROWSER names another program to open it.
+/// The command prints a local URL and serves it until Ctrl-C. The URL signs in one browser, for at most 8 hours. Set
+/// BROWSER to open it with another program.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -40,9 +40,9 @@ pub struct Ui {
     pub port: u16,
 }
 
-/// A way from this machine's browser to a node's page.
+/// A loopback proxy from the local browser to a node's web UI.
 pub(in crate::cli) struct Door {
-    /// The address that signs a browser in.
+    /// The sign-in URL, which contains the session token.
     pub(in crate::cli) url: String,
     listener: TcpListener,
     node: Arc<Client>,
@@ -86,7 +86,7 @@ impl Door {
         Ok(Self { url, listener, node: Arc::new(session.client.anonymous()) })
     }
 
-    /// Passes connections on. It returns only with an error.
+    /// Proxies browser connections to the node. Returns only on an error.
     pub(in crate::cli) async fn serve(self) -> Result<(), Failure> {
         let mut connections = JoinSet::new();
         loop {
@@ -103,7 +103,7 @@ impl Door {
                     let mut node = node.open_tls().await.map_err(std::io::Error::other)?;
                     tokio::io::copy_bidirectional(&mut browser, &mut node).await
                 };
-                // The page tells its user when the node does not answer.
+                // The web UI itself shows when the node is unreachable.
                 if let Err(error) = passed.await {
                     tracing::debug!(%error, "a connection of the browser ended");
                 }

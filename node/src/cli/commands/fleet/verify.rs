@@ -1,16 +1,14 @@
-//! `verify` checks that replicas with equal interests hold equal data.
+//! `verify` checks that replicas agree on the scopes that they have in common.
 //!
-//! The command compares the digests of the scopes that both nodes are interested in. A hub is interested in
-//! everything that its release knows. An edge is interested in `fleet`, the profiles of its namespace, and its own
-//! site. A scope that only one of two interested nodes holds counts as a difference.
+//! It compares the digests of the scopes in both nodes' interest. A hub's interest is every scope that its release
+//! knows. An edge's is `fleet`, the profiles of its namespace, and its own site. A scope that only one of two
+//! interested nodes stores counts as a difference. An edge's interest in catalogs depends on its configuration, so
+//! catalogs are compared only if both nodes store them.
 //!
-//! An edge's interest in catalogs follows its configuration. The command therefore compares only the catalogs that
-//! both nodes hold.
-//!
-//! A digest covers the events that a node accepted. Its store may have lost some of them since. Each node therefore
-//! reads a scope back from its store once for each state, and again with `--read`. Two nodes with equal digests and
-//! different contents differ, because one of them lacks events. The command reports events missing from a store even
-//! without another node to compare with.
+//! A digest covers the events that a node accepted, some of which its store may since have lost. Each node therefore
+//! also hashes what it can read back, once per state of a scope and again with `--read`. Equal digests with different
+//! content hashes mean that one node is missing events. Missing events are reported even if there is no other node to
+//! compare with.
 
 mod nodes;
 
@@ -31,18 +29,18 @@ use nodes::{Look, Node, Seen};
 
 /// Pause between two comparisons.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// Most different scopes named for each pair.
+/// Maximum number of differing scopes named for each pair of nodes.
 const NAMED_MAX: usize = 3;
 
-/// Compare the data that nodes hold
+/// Check that nodes store the same data
 ///
-/// Exit code 0: replicas with equal interests hold equal data; 1: some differ; more than 1: an error.
+/// Exit code 0: the replicas agree on their common scopes; 1: some differ; more than 1: an error.
 ///
-/// The other nodes are those of --peers, of a demo's directory, or the contexts of the kubeconfig. The command names
-/// nodes that do not answer, and does not compare them.
+/// The other nodes come from --peers, a demo's directory, or the contexts of the kubeconfig. Unreachable nodes are
+/// listed and not compared.
 ///
-/// It also compares the contents of the nodes' stores, and names a store that lacks events. The node then fetches
-/// these from the others.
+/// The command also compares what the nodes' stores actually contain, and names any store that is missing events. That
+/// node then fetches them from its peers.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -62,7 +60,7 @@ pub struct Verify {
     /// A demo's directory, whose demo.json names the nodes
     #[arg(long, value_name = "DIR", conflicts_with = "peers")]
     pub dir: Option<PathBuf>,
-    /// Make every node read its store back now, even if nothing has changed since it last did
+    /// Make every node re-read its store now, even if nothing has changed since the last time
     #[arg(long)]
     pub read: bool,
     /// Repeat the comparison until nothing differs, for at most this time
@@ -148,7 +146,7 @@ impl Verify {
     }
 }
 
-/// Returns the result of all comparisons, or `None` if there was none.
+/// Returns a one-line summary of all comparisons, or `None` if there were none.
 fn summary(pairs: &[Pair]) -> Option<String> {
     let different = pairs.iter().filter(|pair| !pair.is_same()).count();
     match (pairs.len(), different) {
@@ -163,7 +161,7 @@ fn summary(pairs: &[Pair]) -> Option<String> {
     }
 }
 
-/// Waits until all nodes of a demo answer, and hold equal data where their interests are equal.
+/// Waits until all nodes of a demo respond and agree on their common scopes. Returns `false` on timeout.
 pub(in crate::cli) async fn same_within(demo: &Path, within: Duration) -> Result<bool, Failure> {
     let nodes = nodes::of_demo(demo, None)?;
     let ends = Instant::now() + within;
@@ -191,7 +189,7 @@ fn missing<'a>(nodes: &'a [Node], seen: &'a [Result<Seen, String>]) -> Vec<(&'a 
     rows.map(|(node, (scope, events))| (node.name.as_str(), scope.as_str(), *events)).collect()
 }
 
-/// The result for two nodes.
+/// The result of comparing two nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pair {
     left: String,

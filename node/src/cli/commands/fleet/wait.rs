@@ -22,10 +22,10 @@ use crate::cli::manifest::live::matching;
 use crate::cli::output::jsonpath::Template;
 use crate::cli::output::print;
 
-/// Shortest pause between two checks. Some conditions change with time alone, so the command polls instead of
-/// watching.
+/// Minimum interval between two checks. The command polls instead of watching, because some conditions change with time
+/// alone.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Most resources that a timeout names.
+/// Maximum number of resources named in a timeout message.
 const NAMED_MAX: usize = 10;
 
 /// Wait until resources meet a condition, or are gone
@@ -49,13 +49,13 @@ pub struct Wait {
     /// condition=NAME[=VALUE], jsonpath=TEMPLATE[=VALUE], delete or create
     #[arg(long = "for", value_name = "WHAT")]
     pub goal: String,
-    /// The longest wait; 0 checks once, a negative time waits for a week
+    /// How long to wait; 0 checks once, and a negative value waits for a week
     #[arg(long, value_name = "TIME", default_value = "30s", allow_hyphen_values = true)]
     pub timeout: String,
     /// Wait for all resources with these labels; for a named change, wait for the sites with these labels
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
-    /// For a change: the percentage of the concerned sites that is enough
+    /// For a change, the percentage of the affected sites that must have reached the condition
     #[arg(long, value_name = "NUMBER", default_value_t = 100, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub percent: u8,
     /// Wait for every resource of the kind
@@ -153,9 +153,9 @@ impl Wait {
     }
 }
 
-/// Waits until all resources meet the goal, and reports each that does. It returns those that do not in time.
+/// Polls until all resources meet the condition, printing each one that does. Returns the names of those that time out.
 ///
-/// Each round checks all open resources together. The pause after it is at least as long as the round took.
+/// Each round checks all remaining resources concurrently, and is followed by a pause at least as long as the round.
 async fn until(
     session: &Session,
     mut open: Vec<(Query, String)>,

@@ -12,7 +12,7 @@ use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show where a value comes from: its layer, object, revision and author, and the values that it beat
+/// Show where a value comes from: its layer, object, revision and author, and the values that it overrides
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -26,7 +26,7 @@ pub struct Why {
     pub site: String,
     /// A path of the site's values, as in pos.replicas
     pub path: String,
-    /// Explain the value as it was then: a time, a duration before now, or an event
+    /// Explain the value at a past point: a time, a duration before now, or an event
     #[arg(long, value_name = "TIME|AGO|EVENT")]
     pub at: Option<String>,
     /// yaml, json or jsonpath=TEMPLATE

@@ -1,5 +1,5 @@
-//! `audit` lists changes across resources, with author, sites, time and reason. It also verifies the events that a
-//! node holds.
+//! `audit` lists changes across resources, with author, sites, time and reason. It also verifies the events that a node
+//! stores.
 
 mod refused;
 mod verify;
@@ -38,7 +38,7 @@ asks for them. EFFECT: Effective; Void (its author was not allowed to, or revoke
 path)."
 )]
 pub struct Audit {
-    /// A subcommand with another question about the recorded events.
+    /// The subcommand, if any; without one, `audit` lists changes.
     #[command(subcommand)]
     pub question: Option<Question>,
     /// KIND, KIND/NAME or KIND NAME; everything unless given
@@ -50,7 +50,7 @@ pub struct Audit {
     /// Only changes up to then
     #[arg(long, value_name = "TIME|AGO|EVENT")]
     pub until: Option<String>,
-    /// Only changes by people and programs whose name contains this text
+    /// Only changes by users and service accounts whose name contains this text
     #[arg(long, value_name = "TEXT")]
     pub user: Option<String>,
     /// Only changes whose reason contains this text
@@ -62,7 +62,7 @@ pub struct Audit {
     /// Only changes that concern a site with these labels, as in class=store,country!=de
     #[arg(long, short = 'l', value_name = "LABELS")]
     pub selector: Option<String>,
-    /// Only effective, void or denied changes
+    /// Only changes with this effect: effective, void (invalidated) or denied
     #[arg(long, value_name = "EFFECT", value_parser = ["effective", "void", "denied"])]
     pub effect: Option<String>,
     /// Include all namespaces
@@ -71,10 +71,10 @@ pub struct Audit {
     /// Include the reports that sites write about themselves
     #[arg(long)]
     pub all: bool,
-    /// Most changes in one answer, up to 1,000
+    /// Maximum number of changes to list, up to 1,000
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     pub limit: usize,
-    /// Continue where an earlier answer ended
+    /// Continue a previous listing from this token
     #[arg(long = "continue", value_name = "TOKEN")]
     pub continued: Option<String>,
     /// json, yaml or jsonpath=TEMPLATE

@@ -15,7 +15,7 @@ use crate::cli::output::short::short;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Most characters printed of a reason.
+/// Maximum number of characters of a reason that are printed.
 const REASON_CHARS_MAX: usize = 40;
 /// Fields of `metadata` that the node derives, so they have no author.
 const DERIVED: [&str; 6] =
@@ -35,7 +35,7 @@ pub struct Blame {
     /// KIND/NAME or KIND NAME
     #[arg(required = true, num_args = 1..=2)]
     pub names: Vec<String>,
-    /// Show the resource as it was then: a time, a duration before now, or an event
+    /// Show the resource at a past point: a time, a duration before now, or an event
     #[arg(long, value_name = "TIME|AGO|EVENT")]
     pub at: Option<String>,
     /// json or yaml: each value with its event, author and node

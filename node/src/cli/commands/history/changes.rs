@@ -1,4 +1,4 @@
-//! `history` lists every change of a resource that the node holds, with author, time and reason.
+//! `history` lists every stored change of a resource, with author, time and reason.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::cli::output::short::{dotted, short};
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Most characters in a cell.
+/// Maximum number of characters in a table cell.
 const CELL_CHARS_MAX: usize = 60;
 
 /// Show who changed a resource, when, and why
@@ -105,7 +105,7 @@ fn wide(history: &Value) -> Vec<Vec<String>> {
     std::iter::once(header).chain(entries.map(line)).collect()
 }
 
-/// Returns the effect of an event as one word. A write that lost at a path names the winner.
+/// Returns the effect of an event as one word; `LostTo:EVENT` if a concurrent write won at one of its paths.
 pub(super) fn effect(entry: &Value) -> String {
     match (entry["needsNewerVersion"].as_bool(), entry["lost"][0]["to"].as_str()) {
         (Some(true), _) => "NeedsNewerVersion".to_owned(),

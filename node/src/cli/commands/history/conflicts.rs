@@ -14,12 +14,12 @@ use crate::cli::output::short::{dotted, short};
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show and acknowledge values that lost to concurrent ones
+/// Show and acknowledge values that lost to concurrent writes
 ///
-/// Two people can change one field while their nodes are disconnected. One value then wins, and every node picks this
-/// winner. The other value stays listed until a later change whose author had seen it, or until you acknowledge it.
+/// If two users change the same field while their nodes are partitioned, every node picks the same winner. The losing
+/// value stays listed until you acknowledge it, or until a later change whose author had seen it.
 ///
-/// The list also has values of the centre that a site's local override hides, as Masked. They stay until that ends.
+/// Central values that a site's local override hides are also listed, as Masked, until that override ends.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -31,7 +31,7 @@ pub enum Conflicts {
     List(List),
     /// Show the conflicts of one resource, in full
     Show(Show),
-    /// Confirm the values that won
+    /// Acknowledge conflicts, confirming the winning values
     Ack(Ack),
 }
 

@@ -15,11 +15,10 @@ use crate::cli::output::short::{dotted, short};
 use crate::cli::output::text_diff::unified;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Undo a change, or a whole command, by making new changes
+/// Undo a change, or all changes of one command, by writing new changes
 ///
-/// The node looks at every path that still has the event's value. It restores the value that the path would have
-/// without the event. This is the earlier value, or one that another hub wrote concurrently. Paths that others have
-/// changed since stay unchanged, and the command lists them.
+/// Every path that still has the event's value is set to the value that it would have without the event: the previous
+/// value, or one that another hub wrote concurrently. Paths that have been changed since are left alone and listed.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -39,7 +38,7 @@ pub struct Revert {
     /// Also revert paths that others have changed since
     #[arg(long)]
     pub force: bool,
-    /// Refuse a change of more sites than this; a number also passes the namespace's limit
+    /// Refuse a change that affects more sites than this; a number also overrides the namespace's limit
     #[arg(long, value_name = "NUMBER|PERCENT")]
     pub max_sites: Option<String>,
     /// The reason and the dry run.
@@ -79,7 +78,7 @@ impl Revert {
     }
 
     async fn run_all(&self, session: &Session, path: Query, output: &Output) -> Result<(), Failure> {
-        // An older hub ignores `all`, and would revert one resource. Only its answer tells.
+        // An older hub ignores `all` and would revert only one resource, so detect that with a dry run first.
         let trial = Query::new("/v1/revert").segment(&self.event).with("all", "true").with("dryRun", "All");
         if session.post(&trial.with_some("maxSites", self.max_sites.as_deref()), &Value::Null).await?["items"]
             .is_null()
@@ -110,7 +109,7 @@ impl Revert {
         if reverted > 0 && reverted == items.len() { Ok(()) } else { Err(Failure::Told(1)) }
     }
 
-    /// Prints the revert of one resource.
+    /// Prints the result of reverting one resource, with a diff in a dry run.
     fn tell(&self, answer: &Value) -> Result<(), Failure> {
         if self.intent.dry_run().is_some() {
             print::out(&unified("now", "reverted", &shown(&answer["before"]), &shown(&answer["after"])))?;
@@ -132,8 +131,7 @@ fn tell_sites(answer: &Value) {
     }
 }
 
-/// Returns a line for each value that had lost to the event. The revert removes these values from the list of
-/// conflicts.
+/// Returns a line for each value that had lost a conflict to the reverted event. The revert clears these conflicts.
 fn settled(answer: &Value) -> Vec<String> {
     let line = |value: &Value| {
         let text = |key: &str| value[key].as_str().unwrap_or_default();
@@ -156,7 +154,7 @@ fn named(answer: &Value) -> String {
     format!("{}/{}", text("kind").to_lowercase(), text("name"))
 }
 
-/// Returns a line for each path that others have changed since.
+/// Returns a line for each path that was not reverted because it has been changed since.
 fn left(answer: &Value) -> Vec<String> {
     let all = answer["left"].as_array().into_iter().flatten();
     let others = all.filter(|left| !left["path"].as_str().is_some_and(|path| path.contains(LAST_APPLIED)));

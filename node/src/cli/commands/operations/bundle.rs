@@ -1,4 +1,4 @@
-//! `bundle` writes and reads files that carry events between nodes without a network.
+//! `bundle` exports and imports files that replicate events between air-gapped nodes.
 
 use std::path::PathBuf;
 
@@ -15,13 +15,13 @@ use crate::cli::output::print;
 /// Permissions of a bundle, less the umask. A bundle contains only data that a peer could get over a link.
 const FILE_MODE: u32 = 0o640;
 
-/// Carry changes by hand, to and from a site without any network
+/// Replicate changes to and from an air-gapped site, using files
 ///
-/// A bundle holds the events that the other side lacks, as far as this node knows. It also tells which events its
-/// maker holds. Each bundle that you bring back therefore makes the next one shorter.
+/// A bundle contains the events that the other side lacks, as far as this node knows. It also records which events its
+/// creator has, so each bundle that you bring back makes the next one smaller.
 ///
-/// You may carry bundles in any order, twice, or not at all. Nothing is duplicated, and the import names missing
-/// events. A node accepts from a bundle only the events that it would accept from its maker over a link.
+/// Bundles can be imported in any order, twice, or not at all: nothing is duplicated, and the import lists any missing
+/// events. A node accepts from a bundle only the events that it would accept from its creator over a link.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -36,19 +36,19 @@ pub enum Bundle {
         /// The site to make the bundle for, at a hub
         #[arg(long, value_name = "NAME")]
         site: Option<String>,
-        /// The file, written completely or not at all; standard output unless given
+        /// Output file, written atomically [default: standard output]
         #[arg(long, short, value_name = "FILE")]
         output: Option<PathBuf>,
-        /// Include everything, even events that the other side is known to hold
+        /// Include all events, even those that the other side is known to have
         #[arg(long)]
         full: bool,
     },
-    /// Take a bundle into this node; exit code 1 if events are still missing, or the bundle is for another site
+    /// Import a bundle; exits with 1 if events are still missing or the bundle is for another site
     Import {
         /// The file, or - for standard input
         file: String,
     },
-    /// Show the contents of a bundle and check it, without asking a node
+    /// Show and verify the contents of a bundle, without contacting a node
     Inspect {
         /// The file, or - for standard input
         file: String,

@@ -1,5 +1,4 @@
-//! Reads and writes bundle files. A file gets its final name only when it is complete. The reader passes it on part
-//! by part.
+//! Streaming reads and writes of bundle files. A written file gets its final name only when it is complete.
 
 mod contents;
 
@@ -19,10 +18,9 @@ pub(in crate::cli) use contents::Contents;
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Writes a file as it arrives, and returns its length.
+/// Saves a downloaded bundle, validating its format on the way, and returns its length in bytes.
 ///
-/// The file keeps a temporary name until it is complete and durable. Without a path it goes to standard output. The
-/// function checks the format on the way, so the result is readable.
+/// The file has a temporary name until it is complete and durable. Without a path, the bundle goes to standard output.
 pub(in crate::cli) async fn write(
     mut download: Download,
     to: Option<&Path>,
@@ -48,7 +46,7 @@ pub(in crate::cli) async fn write(
     Ok(length)
 }
 
-/// Reads a file part by part. The error tells why the file could not be read to its end.
+/// Reads a bundle file (`-` for standard input), calls `visit` for each part, and returns the number of bytes read.
 pub(in crate::cli) fn read(
     path: &str,
     visit: &mut dyn FnMut(Part) -> Result<(), Failure>,

@@ -14,21 +14,20 @@ use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
-/// Make a node's store as small as possible
+/// Compact a node's store to its minimum size
 ///
-/// The node drops every event that a checkpoint covers. It then rewrites the store without replaced and deleted
-/// records. It keeps every event that still counts.
+/// The node prunes every event that a checkpoint replaces, and then rewrites the store without overwritten and deleted
+/// records. All events that still have an effect are kept.
 ///
-/// A node does both by itself once they are worth their cost. This command starts them now, and the node keeps
-/// serving. The disk needs room for a second store until the command ends. The node does not use the disk's reserve
-/// for this.
+/// A node does both automatically once they are worthwhile. This command runs them now, while the node keeps serving.
+/// Until it ends, the disk needs space for a second copy of the store, in addition to the disk reserve.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   driftless compact
   driftless compact --data-dir edge --stopped")]
 pub struct Compact {
-    /// Work on the store in --data-dir, because the node is not running
+    /// Compact the store in --data-dir directly, while the node is stopped
     #[arg(long)]
     pub stopped: bool,
 }
@@ -56,7 +55,7 @@ fn compact_stopped(global: &Global) -> Result<Value, Failure> {
     let told = |error: &dyn std::error::Error| crate::cli::commands::daemon_failure(error);
     let store = DiskStore::open(&dir.join("store"), DiskOptions::default()).map_err(|error| told(&error))?;
     let before = store.space();
-    // Opening the store can restore entries that were set aside, and the node may then write new events.
+    // Opening the store can restore quarantined events and then write new ones, so it needs a fresh writer epoch.
     let boot = new_boot(identity.is_hub()).map_err(|error| told(&error))?;
     let config = Config { fleet: identity.fleet, key: identity.key.signing_key().clone(), boot };
     let mut replica = Replica::open(store, config).map_err(|error| told(&error))?;

@@ -42,7 +42,7 @@ impl Completion {
     }
 }
 
-/// Extends clap's script, which knows commands and options, so that it asks for names first.
+/// Extends clap's script, which completes only commands and options, to request resource names first.
 fn with_names(shell: Shell, script: &str) -> String {
     let before =
         |function| script.replacen("_driftless() {", &format!("{function}\n_driftless_syntax() {{"), 1);

@@ -16,14 +16,14 @@ use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Check the store of a node that is not running
+/// Check the store of a stopped node
 ///
-/// Exit code 0: the store is whole; 1: the store is damaged; 2: the check failed. Each printed line names one fault
-/// and tells what follows from it.
+/// Exit code 0: the store is intact; 1: the store is damaged; 2: the check failed. Each line of output describes one
+/// fault and its consequence.
 ///
-/// The command reads the whole store. It checks checksums, signatures, chains, the order of logs, vectors, and every
-/// document against its events. It repairs nothing, because the node does that itself when it runs. It only converts
-/// a store of an older format first, and backs up one with unreadable segments, as a start of the node does.
+/// The command reads the whole store, and verifies checksums, signatures, chains, log order, version vectors, and every
+/// document against its events. It repairs nothing, because a running node does that itself. Like a node at startup, it
+/// first converts a store of an older format, and backs up one with unreadable segments.
 ///
 /// For a running node, use `verify --read`, which compares its store with those of other nodes.
 #[derive(Debug, Args)]

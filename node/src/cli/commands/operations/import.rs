@@ -28,14 +28,15 @@ use send::REQUESTS;
 pub(in crate::cli) use file::import_file;
 pub(in crate::cli) use send::Job;
 
-/// Highest limit that a user can set. A node refuses more requests.
+/// Upper bound for `--concurrency`; a node rejects more concurrent requests.
 const REQUESTS_MAX: usize = 128;
 
-/// Import files of other systems: Helm indexes, Hiera hierarchies, Kubernetes nodes, tables of machines and stores
+/// Import files from other systems: Helm indexes, Hiera hierarchies, Kubernetes nodes, tables of machines and retail
+/// stores
 ///
-/// The content of a file tells its format and its encoding. --dry-run shows what each column and the first rows
-/// become. A repeated import writes only the differences, and moves no channel unasked. Only a site's own edge can write
-/// its machines, so import them there. For Driftless manifests, use `driftless apply`.
+/// Format and encoding are detected from the content. --dry-run shows how the columns and the first rows are converted.
+/// A repeated import writes only the differences, and moves no channel unless requested. Only a site's own edge can
+/// write its machines, so import them there. For Driftless manifests, use `driftless apply`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -70,25 +71,25 @@ pub struct Import {
     /// The URL of a Helm repository, for the relative addresses of its index
     #[arg(long, value_name = "URL")]
     pub repository: Option<String>,
-    /// The region of stores whose row names none
+    /// Region for retail stores whose row has none
     #[arg(long, value_name = "NAME")]
     pub region: Option<String>,
     /// The column with the region of a store
     #[arg(long, value_name = "NAME")]
     pub region_column: Option<String>,
-    /// The column with the number of a store, or with the name of a node of Hiera
+    /// Column with the number of a retail store, or the name of a Hiera node
     #[arg(long, value_name = "NAME")]
     pub id_column: Option<String>,
-    /// Make a label of a column of stores; may be repeated
+    /// Turn a column of the retail store table into a label; may be repeated
     #[arg(long = "label-column", value_name = "[KEY=]COLUMN")]
     pub label_columns: Vec<String>,
-    /// Make an annotation of a column of stores; may be repeated
+    /// Turn a column of the retail store table into an annotation; may be repeated
     #[arg(long = "annotation-column", value_name = "[KEY=]COLUMN")]
     pub annotation_columns: Vec<String>,
-    /// Leave a column of stores out, without a note; may be repeated
+    /// Ignore a column of the retail store table without a warning; may be repeated
     #[arg(long = "ignore-column", value_name = "COLUMN")]
     pub ignored_columns: Vec<String>,
-    /// A YAML file that says what the columns of stores become, where that differs from the defaults
+    /// YAML file that overrides the default mapping of the retail store table's columns
     #[arg(long, value_name = "FILE")]
     pub mapping: Option<String>,
     /// Print the default mapping, and import nothing
@@ -100,7 +101,7 @@ pub struct Import {
     /// Move the channels stable and beta, and those in an app's spec.follow, to the newest versions
     #[arg(long)]
     pub move_channels: bool,
-    /// Delete the profiles and overrides of an earlier import that Hiera no longer gives
+    /// Delete previously imported profiles and overrides that are no longer in the Hiera data
     #[arg(long)]
     pub prune: bool,
     /// A CSV file with the nodes of a Hiera hierarchy
@@ -112,10 +113,10 @@ pub struct Import {
     /// The directory of a Hiera hierarchy's data, relative to the hierarchy's file
     #[arg(long, value_name = "DIR", default_value = "data")]
     pub data: String,
-    /// The number of requests that may be under way
+    /// Maximum number of concurrent requests
     #[arg(long, value_name = "N", default_value_t = REQUESTS)]
     pub concurrency: usize,
-    /// Refuse a file that changes more sites than this; a number also passes the namespace's limit
+    /// Refuse a file that changes more sites than this; a number also overrides the namespace's limit
     ///
     /// Without this option, channels move only if that changes at most 25% of the sites.
     #[arg(long, value_name = "NUMBER|PERCENT")]

@@ -1,14 +1,15 @@
-//! Writes one field into the patch of a Kubernetes object. The path names containers, volumes, env and ports as
-//! `why` does, and the patch has them as lists.
+//! Editing of single fields in an override's patch for a Kubernetes object. Paths address containers, volumes, env and
+//! ports by their merge key, as `why` does, while the patch stores them as lists.
 
 use driftless_core::schema::objects::{element_of, is_keyed};
 use serde_json::{Value, json};
 
-/// Sets the field at a path below `place`. `above` is the path so far.
+/// Sets the field at `path` below `target`, creating maps and list elements as needed. `above` is the path from the
+/// root to `target`.
 pub(super) fn set(place: &mut Value, above: &[String], path: &[String], value: Value) -> Result<(), String> {
     let Some((key, rest)) = path.split_first() else {
         match (place, value) {
-            // An element keeps the fields that name it.
+            // A list element keeps its merge key fields.
             (Value::Object(element), Value::Object(fields)) if is_element(above) => element.extend(fields),
             (_, value) if is_element(above) => {
                 return Err(format!("{value} is no map, as an element has to be"));
@@ -33,13 +34,13 @@ pub(super) fn set(place: &mut Value, above: &[String], path: &[String], value: V
             &mut elements[at]
         }
         other => {
-            return Err(format!("the exception says {other} at {list:?}, so nothing can be set below it"));
+            return Err(format!("the override has {other} at {list:?}, so nothing can be set below it"));
         }
     };
     set(below, &[above, &path[..1]].concat(), rest, value)
 }
 
-/// Removes the field at a path, and what becomes empty above it.
+/// Removes the field at `path`, and any parents that become empty.
 pub(super) fn remove(place: &mut Value, list: &str, path: &[String]) {
     let Some((key, rest)) = path.split_first() else { return };
     let is_empty = |value: &Value| *value == json!({}) || *value == json!([]);
@@ -67,7 +68,7 @@ fn is_element(path: &[String]) -> bool {
     path.iter().fold((false, false), |(is_list, _), key| (!is_list && is_keyed(key, &[]), is_list)).1
 }
 
-/// Returns an element with only the fields that name it.
+/// Returns a new list element that contains only its merge key: a name, or a port and protocol.
 fn named(list: &[String], name: &str) -> Result<Value, String> {
     if list.last().is_none_or(|list| list != "ports") {
         return Ok(json!({"name": name}));

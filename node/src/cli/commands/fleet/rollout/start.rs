@@ -1,4 +1,4 @@
-//! `rollout start` and `apply --rollout` make a `Rollout` from flags.
+//! `rollout start` and `apply --rollout` create a `Rollout` from flags.
 
 use clap::{Args, ValueEnum};
 use driftless_core::name::Kind;
@@ -40,7 +40,7 @@ pub struct Start {
 #[derive(Debug, Default, PartialEq, Args)]
 #[command(next_help_heading = "Rollout")]
 pub struct Pace {
-    /// The sites that run the change after each wave: a number, a share, or LABEL=VALUE [default: 10%,50%,100%]
+    /// Cumulative size of each wave: a number of sites, a percentage, or LABEL=VALUE [default: 10%,50%,100%]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = wave)]
     waves: Vec<Value>,
     /// How long the sites of each wave have to stay healthy [default: 0s]
@@ -55,25 +55,25 @@ pub struct Pace {
     /// How many of the admitted sites may fail [default: 0]
     #[arg(long, value_name = "NUMBER|PERCENT", value_parser = portion)]
     max_failed: Option<Value>,
-    /// What happens when more sites fail [default: pause]
+    /// Action when the failure budget is exceeded [default: pause]
     #[arg(long, value_enum, ignore_case = true)]
     on_failure: Option<OnFailure>,
     /// Let each wave wait for its offline sites; otherwise they catch up later
     #[arg(long)]
     wait_for_offline: bool,
-    /// Sites with equal values of these labels are a group, of which one at a time goes down
+    /// Group sites by these labels; by default one site per group is disrupted at a time
     #[arg(long, value_name = "LABELS", value_delimiter = ',')]
     group_by: Vec<String>,
-    /// How many sites of each group stay up
+    /// Minimum number of available sites in each group
     #[arg(long, value_name = "NUMBER|PERCENT", value_parser = portion, requires = "group_by")]
     min_available: Option<Value>,
-    /// How many sites of each group may be down
+    /// Maximum number of unavailable sites in each group
     #[arg(long, value_name = "NUMBER|PERCENT", value_parser = portion, requires = "group_by")]
     max_unavailable: Option<Value>,
-    /// Let another hub take over after this time without the coordinator [default: never]
+    /// Let another hub take over after the coordinator has been unreachable for this long [default: never]
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     takeover_after: Option<u64>,
-    /// Begin for this reason, although fewer than two hubs hold the content of a release
+    /// Start even if fewer than two hubs store the release's content, for this reason
     #[arg(long, value_name = "REASON")]
     allow_under_replicated: Option<String>,
 }
@@ -105,7 +105,8 @@ impl Start {
 }
 
 impl Pace {
-    /// Creates a rollout, and returns a line for the operator. It leaves none behind that would begin later.
+    /// Creates a rollout, and returns a line for the operator. If it cannot start immediately, deletes it so that it
+    /// does not start later.
     pub(in crate::cli) async fn start(
         &self,
         session: &Session,
@@ -122,7 +123,7 @@ impl Pace {
         let made = session.post(&intent.on(rollouts.path(Some(namespace), None)), &wanted).await?;
         let name = text(&made["metadata"]["name"]);
         if intent.dry_run().is_none() && made["status"]["id"].is_null() {
-            // The hub's answer had the reason as a warning.
+            // The reason was already printed as a warning from the hub's response.
             session.delete(&rollouts.path(Some(namespace), Some(name))).await?;
             return Err(Failure::Refused(format!(
                 "no rollout of {} began; the sites keep what they run",
@@ -167,7 +168,8 @@ impl Pace {
     }
 }
 
-/// Changes the patch of a profile or an app so that no site changes. Returns the subjects that rollouts move instead.
+/// Rewrites the patch of a profile or app so that it keeps the current revision or version, and so changes no site.
+/// Returns the subjects of the rollouts that make the change instead.
 pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
     let mut after = live.clone();
     if patch.is_object() {
@@ -175,7 +177,7 @@ pub(in crate::cli) fn keep_base(live: &Value, patch: &mut Value) -> Vec<Value> {
     }
     let moves = Moves::of(live);
     let name = &live["metadata"]["name"];
-    // A manifest that is applied again finds its rollout under way.
+    // Reapplying a manifest must not start a second rollout to the same target.
     let is_new = |slot: &str, to: &str| !moves.under_way(slot).any(|moved| moved.to == to);
     let mut subjects = vec![];
     if live["kind"] == "Profile" {

@@ -13,7 +13,7 @@ use crate::cli::client::context::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Pause between two requests.
+/// Interval between two progress requests.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// Arguments of `rollout status`.

@@ -16,13 +16,13 @@ use crate::cli::failure::Failure;
 /// The file in which a demo lists its nodes.
 const DEMO: &str = "demo.json";
 
-/// A node to query.
+/// A node that `verify` compares, with the client for its API.
 pub(super) struct Node {
     pub(super) name: String,
     session: Option<Session>,
 }
 
-/// The data that a node reports.
+/// The digests and store state that one node reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Seen {
     /// An edge's namespace and site; `None` for a hub.
@@ -31,8 +31,7 @@ pub(super) struct Seen {
     pub(super) knows_quotas: bool,
     /// Digests by scope.
     pub(super) scopes: BTreeMap<String, String>,
-    /// The contents of the store by scope. Each entry has the digest at the time of reading, and a hash of the
-    /// contents.
+    /// Per scope, the digest at the time the store was read back, followed by a hash of what was read.
     pub(super) held: BTreeMap<String, String>,
     /// The number of accepted events that the store lacks, by scope.
     pub(super) missing: BTreeMap<String, u64>,
@@ -43,7 +42,7 @@ pub(super) struct Seen {
 pub(super) enum Look {
     /// Digests of the events that the nodes accepted.
     Digests,
-    /// Digests and store contents. A node reuses its last reading of a scope that has not changed since.
+    /// Digests and store contents, reusing the node's cached hash for scopes that have not changed.
     Held,
     /// Digests and store contents, read back now.
     Read,
@@ -196,7 +195,7 @@ fn of_contexts(global: &Global) -> Result<Vec<Node>, Failure> {
     Ok(nodes)
 }
 
-/// Queries all nodes at once. A node that does not answer yields the reason.
+/// Fetches the digests of all nodes concurrently. An unreachable node yields its error message.
 pub(super) async fn look(nodes: &[Node], look: Look) -> Vec<Result<Seen, String>> {
     let looks = nodes.iter().map(|node| async move {
         let seen = node.look(look).await;

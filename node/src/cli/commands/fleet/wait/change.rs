@@ -1,4 +1,4 @@
-//! Waits until a change has reached the sites that it concerns. The queried node asks all hubs.
+//! Waiting for a change to reach the sites that it affects. The queried node asks all hubs for its progress.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The stage that a change must reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Sites hold the change.
+    /// Sites have stored the change durably.
     Synced,
-    /// Sites hold the change and run their desired configuration.
+    /// Sites have stored the change and run their desired configuration.
     Applied,
 }
 
-/// The options of one wait.
+/// The parameters for waiting on one change.
 pub(super) struct Wait<'a> {
     pub(super) stage: Stage,
     /// The required percentage of sites, from 1 to 100.
@@ -35,10 +35,10 @@ pub(super) struct Wait<'a> {
 }
 
 impl Wait<'_> {
-    /// Waits for a change. It returns `None` once enough sites have it, or a description of the progress when time
-    /// runs out.
+    /// Polls a change's progress. Returns `None` once enough sites have reached the stage, or a description of the
+    /// progress on timeout.
     ///
-    /// The first answer fixes the change. Later changes of the resource do not extend the wait.
+    /// The first response pins the event, so later changes of the resource do not extend the wait.
     pub(super) async fn until_there(
         &self,
         session: &Session,

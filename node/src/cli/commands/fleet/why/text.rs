@@ -1,11 +1,11 @@
-//! Explanations as text for people.
+//! Human-readable formatting of the responses of `why` and `why-not`.
 
 use serde_json::Value;
 
 use crate::cli::commands::history::conflicts::lost;
 use crate::cli::output::short::{dotted, short};
 
-/// Most leaves of a map that are listed.
+/// Maximum number of leaf paths listed for a map.
 const LEAVES_MAX: usize = 20;
 
 /// Explains the origin of a value.

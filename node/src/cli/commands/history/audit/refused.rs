@@ -9,12 +9,12 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Show what the node refused of its peers, and why; newest first
+/// Show the events and sessions that the node refused from its peers, and why; newest first
 ///
-/// The list has events that their author was not allowed to write. It also has sessions that the node ended, because
-/// the peer broke the protocol or may not connect.
+/// The list includes events that their author was not allowed to write, and sessions that the node closed because the
+/// peer violated the protocol or may not connect.
 ///
-/// Each node keeps its newest refusals until it stops. They are not part of the fleet's history.
+/// Each node keeps its most recent refusals in memory only; they are not part of the fleet's history.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -1,4 +1,4 @@
-//! `audit verify` checks the events that a node holds for tampering.
+//! `audit verify` checks the events that a node stores for tampering.
 
 use clap::Args;
 use serde_json::Value;
@@ -10,11 +10,11 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// Check every signature, chain and document that a node holds
+/// Verify every signature, chain and document that a node stores
 ///
-/// The node reads its whole log. Each record needs its author's signature, and must follow its predecessor in the
-/// chain. An authorised key must have enrolled the author. No event may be missing. The node's keys and documents
-/// must match the events.
+/// The node reads its whole log. Each record must be signed by its author and follow its predecessor in the chain, each
+/// author must have been enrolled by an authorised key, and no event may be missing. The node's keys and documents must
+/// match the events.
 ///
 /// Exit code 0: nothing is wrong; 1: there are findings; 2: an error.
 #[derive(Debug, Args)]

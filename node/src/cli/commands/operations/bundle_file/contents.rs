@@ -1,4 +1,4 @@
-//! The contents of a bundle file, with all checks that need no node.
+//! Inspection of a bundle file, with all checks that are possible offline.
 
 use driftless_api::check_maker;
 use driftless_core::event::record::Record as Group;
@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
 
-/// A file that was read to its end. All its checksums and the signature over the whole are valid.
+/// Summary of a completely read bundle whose checksums and overall signature are valid.
 pub(in crate::cli) struct Contents {
     pub(in crate::cli) head: Head,
     /// The scopes, each with the number of its events in the file.
@@ -23,10 +23,10 @@ pub(in crate::cli) struct Contents {
     faults: Faults,
 }
 
-/// Most faults that are named.
+/// Maximum number of faults whose messages are kept.
 const FAULTS_MAX: usize = 64;
 
-/// Faults that the maker wrote into an intact file: the first ones, and their total.
+/// Invalid content in an otherwise intact bundle: the first messages, and the total count.
 #[derive(Default)]
 struct Faults {
     named: Vec<String>,
@@ -43,7 +43,7 @@ impl Faults {
 }
 
 impl Contents {
-    /// Reads a file. It checks the maker's claims, and the signature of each group of events.
+    /// Reads a bundle, verifying its creator's certificates and the signature of each group of events.
     pub(in crate::cli) fn of(path: &str) -> Result<Self, Failure> {
         let mut head = None;
         let mut scopes = vec![];

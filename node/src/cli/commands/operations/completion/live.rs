@@ -1,6 +1,6 @@
-//! Completes kinds and names for the scripts of the shells.
+//! Dynamic completion of kinds and resource names for the shell completion scripts.
 //!
-//! The script passes the words up to the cursor. Options among them choose the node, as they do for the command.
+//! The script passes the words up to the cursor. Any options among them select the node, as they would for the command.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
-/// The first argument of a script's request.
+/// The hidden first argument that marks a completion request.
 pub(in crate::cli) const REQUEST: &str = "__complete";
 
 /// Prints the words that may replace the last of `words`, one on each line.
@@ -28,14 +28,14 @@ pub(in crate::cli) async fn run(command: Command, mut words: Vec<String>) -> Res
         (Wanted::KindAndName, None) => SERVED.iter().map(|served| format!("{}/", served.singular)).collect(),
     };
     found.extend(place.subcommands);
-    // A shell puts these words into its command line unquoted, so a node must not send it syntax.
+    // The shell inserts these words unquoted, so drop any from the node that could contain shell syntax.
     let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "-._/".contains(c));
     found.retain(|word| word.starts_with(&current) && is_plain(word));
     found.sort();
     print::out(&found.into_iter().map(|word| word + "\n").collect::<String>())
 }
 
-/// The sort of word that an argument takes.
+/// What the argument at the cursor expects.
 enum Wanted<'a> {
     Kind,
     KindAndName,
@@ -43,7 +43,7 @@ enum Wanted<'a> {
     Name(&'a str),
 }
 
-/// The place of the cursor in a command.
+/// The parsed command line around the cursor.
 struct Place {
     global: Global,
     /// The command's first word, such as `override`.
@@ -52,7 +52,7 @@ struct Place {
     argument: String,
     /// The first value of that argument, if it comes before the cursor.
     first: Option<String>,
-    /// Commands that may stand there instead.
+    /// Subcommands that are also valid at the cursor.
     subcommands: Vec<String>,
 }
 
@@ -117,7 +117,7 @@ fn with_home(word: String) -> String {
     }
 }
 
-/// Stands for the unfinished word while the line is parsed.
+/// Placeholder for the incomplete word while the line is parsed.
 const CURSOR: &str = "word-at-the-cursor";
-/// Longest time that a shell waits for the node. After it, the shell gets no names.
+/// Timeout for listing names at the node, after which the shell gets no completions.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

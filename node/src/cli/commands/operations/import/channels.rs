@@ -1,8 +1,8 @@
-//! Decides which channels an import of a Helm index moves.
+//! Decides which channels an import of a Helm index advances.
 //!
-//! A new app gets its channels. Those of an existing app move only on request, or within the series in its
-//! `spec.follow`. An annotation remembers the newest version that a channel has reached. So when people take a channel
-//! back, it stays there until a newer version appears.
+//! A new app gets its channels from the index. Those of an existing app advance only on request, or within the series
+//! in its `spec.follow`. An annotation records the newest version that each channel has reached, so a channel that
+//! users rolled back stays there until a newer version appears.
 
 use std::collections::BTreeMap;
 
@@ -18,22 +18,22 @@ use crate::cli::manifest::preview::Planned;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
 
-/// Begins the annotation with the newest version that a channel has reached.
+/// Prefix of the annotation that records the newest version that a channel has reached.
 const REACHED: &str = "import.driftless.dev/reached.";
-/// Most channels that the note about newer versions names.
+/// Maximum number of channels listed in the note about newer versions.
 const TOLD_MAX: usize = 5;
 
 /// What an import does with one channel.
 #[derive(Debug, PartialEq, Eq)]
 enum Step<'v> {
-    /// The channel is at this newest version, or beyond it.
+    /// The channel is already at or beyond this newest version.
     Reached(&'v str),
     Move(&'v str),
-    /// The channel stays, though there is this newer version.
+    /// The channel is not advanced, although this newer version exists.
     Stay(&'v str),
 }
 
-/// Sends the apps of an index, and then moves their channels. `versions` has the usable releases of each app.
+/// Writes the apps of an index, and then advances their channels. `versions` lists the usable releases of each app.
 pub(super) async fn send(
     sender: &Sender<'_>,
     apps: Vec<Value>,
@@ -110,13 +110,13 @@ async fn move_all(
     Ok(sent)
 }
 
-/// Returns the step of each channel for which there is a version.
+/// Returns the action for each channel that has a candidate version. `is_requested` is `--move-channels`.
 fn steps<'a, 'v>(app: &'a Value, versions: &'v [String], is_asked: bool) -> Vec<(&'a str, Step<'v>)> {
     let parsed = |value: &Value| Version::parse(value.as_str()?).ok();
     let mut series =
         BTreeMap::from([("stable", (Series::all(false), false)), ("beta", (Series::all(true), false))]);
     for (channel, text) in app["spec"]["follow"].as_object().into_iter().flatten() {
-        // A newer release may know other forms. Such a channel stays.
+        // A newer release may support other series syntax; leave such a channel unchanged.
         match text.as_str().and_then(|text| text.parse().ok()) {
             Some(own) => series.insert(channel, (own, true)),
             None => series.remove(channel.as_str()),

@@ -1,4 +1,4 @@
-//! Downloads a chart whose index has no digest, and computes that.
+//! Downloads the charts that have no digest in a Helm index, to compute it.
 
 use std::io::Read as _;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,8 @@ use crate::cli::client::web;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// Returns what finds digests. A release never changes, so it downloads none that the catalog has.
+/// Returns a callback that finds a chart's digest. Releases are immutable, so it downloads only charts that the catalog
+/// lacks.
 pub(super) fn digests(releases: Arc<Known>) -> Arc<Fetch> {
     let agents = [OnceLock::new(), OnceLock::new()];
     Arc::new(move |release, url| {
@@ -29,7 +30,7 @@ pub(super) fn digests(releases: Arc<Known>) -> Arc<Fetch> {
         let host = uri.host().unwrap_or_default();
         let is_local = web::is_local(host);
         let agent = agents[usize::from(is_local)].get_or_init(|| web::agent(is_local));
-        // The rest of a URL may hold a password.
+        // Show only host and path, because the rest of a URL may contain a password.
         download(agent, url).map_err(|why| format!("{host}{} {why}", uri.path()))
     })
 }

@@ -1,6 +1,6 @@
-//! Imports one file, and tells the user how it went.
+//! Import of one file, with progress and a summary for the user.
 //!
-//! A separate thread converts the file, and the number of pending requests is limited.
+//! A separate thread converts the file, and a bounded queue and request limit provide backpressure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::cli::output::note::note;
 use crate::cli::output::print;
 use crate::cli::output::table::align;
 
-/// Most resources that are read and wait to be sent.
+/// Capacity of the queue of converted resources that wait to be sent.
 const WAITING_MAX: usize = 256;
 /// Pause between two progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// Most refusals of the node that are printed in full.
+/// Maximum number of the node's rejections that are printed; the rest are only counted.
 const TOLD_MAX: u64 = 20;
-/// Resources that a dry run shows, and the most lines of each.
+/// Number of resources that a dry run previews; `SHOWN_LINES_MAX` limits the lines of each.
 const SHOWN_MAX: usize = 3;
 const SHOWN_LINES_MAX: usize = 40;
 
@@ -42,22 +42,22 @@ pub(in crate::cli) struct Done {
     counts: BTreeMap<(&'static str, Outcome), u64>,
 }
 
-/// What an import has seen so far.
+/// State accumulated while one file is imported.
 #[derive(Default)]
 struct Progress {
     counts: BTreeMap<(&'static str, Outcome), u64>,
     complaints: u64,
     first: Vec<Value>,
-    /// The apps, which wait for their releases.
+    /// The apps, which are written only after their releases.
     apps: Vec<Value>,
     /// By app, the versions to which a channel may move.
     versions: BTreeMap<String, Vec<String>>,
-    /// Kinds and names of what Hiera gives.
+    /// Kind and name of each resource converted from Hiera, for pruning.
     of_hiera: BTreeSet<(String, String)>,
 }
 
 impl Done {
-    /// Returns whether the node has all that the file holds, and nothing in its way.
+    /// Returns whether the whole file was imported, with no rejected entry and no outdated resource left.
     pub(super) fn is_whole(&self) -> bool {
         let is_bad = |(_, outcome): &(&str, Outcome)| matches!(outcome, Outcome::Refused | Outcome::Outdated);
         self.summary.report.refused == 0 && !self.counts.keys().any(is_bad)
@@ -131,12 +131,13 @@ impl Progress {
         format: Format,
         mut resources: impl Stream<Item = Value> + Unpin,
     ) -> Result<(), Failure> {
-        // The loop below must wait only for answers, because a pending request may hold the lock of this list.
+        // Load the releases first: awaiting this list in the loop below could deadlock with a pending request that
+        // holds its lock.
         let releases = match format {
             Format::HelmIndex => sender.known(Resource::of_kind(Kind::Release)).await?,
             _ => Arc::default(),
         };
-        // Under a limit, the node judges the whole file before it gets any of it. The resources wait as compact text.
+        // With a site limit, the node checks the whole file before any write, so buffer the resources as compact JSON.
         let mut whole = vec![];
         if sender.job.is_limited {
             let mut planned = Planned::default();
@@ -201,7 +202,7 @@ impl Progress {
     }
 }
 
-/// Shows what each column becomes, and the first resources.
+/// Formats the dry-run preview: how each column is mapped, and the first resources.
 fn preview(summary: &Summary, first: &[Value]) -> String {
     let rows = summary.columns.iter().map(|(column, what)| vec![column.clone(), what.clone()]);
     let rows: Vec<Vec<String>> =
