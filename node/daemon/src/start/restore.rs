@@ -49,7 +49,7 @@ pub enum RestoreError {
     /// The file is complete, but lacks events.
     #[error("{missing} stretches of events are missing from the snapshot: take another one")]
     Incomplete {
-        /// Number of missing events.
+        /// Number of missing ranges of events.
         missing: u64,
     },
     /// The directory's identity belongs to another fleet, or the snapshot brings a second one.
