@@ -1,4 +1,4 @@
-//! The binary `driftless`, built with the tests. It calls the main function of the library, like the released one.
+//! The `driftless` binary as built for the tests. Like the released one, it only calls the library's main function.
 
 fn main() -> std::process::ExitCode {
     driftless::cli::main()

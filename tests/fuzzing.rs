@@ -1,11 +1,11 @@
-//! Fuzz targets for everything that reads bytes from other parties. Each target is a function of bytes.
+//! Fuzz targets for all code that parses untrusted bytes. Each target is a function of a byte slice.
 //!
-//! A target must not panic on any input. If it can read a value, it also checks that writing the value gives equal
-//! bytes. `cargo fuzz` calls the targets with coverage guidance (see `fuzz/`). A test calls them with seeded
-//! mutations of the committed corpus, and so runs everywhere.
+//! A target must not panic on any input. If the input decodes, the target also checks that the value round-trips.
+//! `cargo fuzz` runs the targets with coverage guidance (see `fuzz/`). An ordinary test runs them on seeded mutations
+//! of the committed corpus, and so works everywhere.
 //!
-//! Random bytes never pass a frame's checksum or an event's signature. The engine's target therefore seals each frame
-//! first. The target for merging signs the events that it makes from the bytes.
+//! Random bytes never pass a frame's checksum or an event's signature, so the engine target adds valid checksums to its
+//! frames, and the merging target signs the events that it builds.
 
 mod bundle;
 mod decoders;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use driftless_sync::sim::random::Random;
 
-/// The name of a target, and its function.
+/// A fuzz target's name and function.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets. Each has a folder of seeds in `fuzz/corpus` and a file in `fuzz/fuzz_targets`.
@@ -36,7 +36,7 @@ pub const TARGETS: &[Target] = &[
     ("engine", engine::engine),
 ];
 
-/// Returns the target with this name. It panics without one, which only a wrong file in `fuzz/` can cause.
+/// Returns the target with this name. Panics if there is none, which means that a file in `fuzz/` is misnamed.
 pub fn target(name: &str) -> fn(&[u8]) {
     TARGETS.iter().find(|(known, _)| *known == name).map(|(_, run)| *run).expect("a target of this name")
 }
@@ -54,7 +54,8 @@ pub fn committed(name: &str) -> std::io::Result<Vec<Vec<u8>>> {
     files.iter().map(std::fs::read).collect()
 }
 
-/// Runs a target on a number of mutated seeds. A panic names the number that reproduces the input.
+/// Runs a target on the `count` mutated inputs numbered from `first`. A panic reports the number that reproduces the
+/// input.
 pub fn run(target: fn(&[u8]), seeds: &[Vec<u8>], first: u64, count: u64) {
     for number in first..first + count {
         let input = input(seeds, number);
@@ -63,7 +64,7 @@ pub fn run(target: fn(&[u8]), seeds: &[Vec<u8>], first: u64, count: u64) {
     }
 }
 
-/// Returns the mutated seed with this number.
+/// Returns the deterministic mutated input with this number.
 pub fn input(seeds: &[Vec<u8>], number: u64) -> Vec<u8> {
     mutation::mutated(seeds, &mut Random::new(number))
 }

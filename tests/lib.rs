@@ -1,3 +1,4 @@
-//! The tests are in `suite/`. A test there and the targets of `fuzz/` share the functions in [`fuzzing`].
+//! The end-to-end tests are in `suite/`. This library holds [`fuzzing`], which is shared by a test there and the
+//! targets in `fuzz/`.
 
 pub mod fuzzing;

@@ -1,9 +1,8 @@
-//! Fleets in virtual time. The engine, the replicas and the signatures are those of production, and the rest is
-//! simulated.
+//! Simulates large fleets in virtual time, with the production engine, replicas and signatures.
 //!
-//! A scenario file defines the fleet and its events. Scenario and seed together determine the whole run. Counts and
-//! virtual times are exact, and repeat on any machine. Wall time and memory are real, and belong to one thread of
-//! this process.
+//! A scenario file defines the fleet, its workload and its faults, and together with the seed determines the whole run.
+//! Counts and virtual times are exact and reproducible on any machine. Wall time and memory are real, and are those of
+//! one thread of this process.
 
 mod file;
 mod recordings;
@@ -22,43 +21,43 @@ use crate::report::samples::Samples;
 use crate::rig::process::{resident, thread_cpu_seconds};
 use file::File;
 
-/// Seconds between two progress messages.
+/// Interval between progress messages, in seconds.
 const PROGRESS_SECONDS: f64 = 2.0;
 
-/// The scenario, and values that replace those of its file.
+/// Arguments of the `fleet` command: the scenario, and overrides for values in its file.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct VirtualFleet {
-    /// A scenario file, or the name of a built-in scenario; `outage` unless given, `quick` with --quick.
+    /// Scenario file or name of a built-in scenario [default: outage, or quick with --quick]
     #[arg(long, value_name = "FILE")]
     scenario: Option<String>,
-    /// List the built-in scenarios.
+    /// List the built-in scenarios
     #[arg(long)]
     list: bool,
-    /// The number of sites.
+    /// Number of sites
     #[arg(long)]
     sites: Option<usize>,
-    /// The number of regions.
+    /// Number of regions
     #[arg(long)]
     regions: Option<usize>,
-    /// The number of hubs in each region.
+    /// Number of hubs in each region
     #[arg(long)]
     hubs_per_region: Option<usize>,
-    /// The number of machines at each site.
+    /// Number of machines at each site
     #[arg(long)]
     machines: Option<usize>,
-    /// The number of events that the log holds for each site at the start; several numbers give several runs.
+    /// Number of events per site already in the log at the start; several values give one run each
     #[arg(long, value_delimiter = ',', value_name = "EVENTS")]
     history: Vec<usize>,
-    /// The duration of work and faults, in virtual seconds.
+    /// Duration of the workload and faults, in virtual seconds
     #[arg(long, value_name = "SECONDS")]
     busy: Option<u64>,
-    /// The seed, which determines the run together with the scenario.
+    /// Random seed, which together with the scenario determines the run
     #[arg(long)]
     seed: Option<u64>,
 }
 
 impl VirtualFleet {
-    /// Runs the scenario, once for each history.
+    /// Runs the scenario once for each `--history` value.
     pub(crate) fn measure(&self, quick: bool) -> anyhow::Result<Section> {
         if self.list {
             return Ok(list());
@@ -78,7 +77,7 @@ impl VirtualFleet {
         Ok(section)
     }
 
-    /// Returns the command that repeats this run.
+    /// Returns the command line that reproduces this run.
     pub(crate) fn command(&self) -> String {
         let history: Vec<String> = self.history.iter().map(usize::to_string).collect();
         let number = |value: Option<usize>| value.map(|value| value.to_string());
@@ -164,7 +163,7 @@ fn progress(scenario: &Scenario, glance: &Glance, seconds: f64) {
     );
 }
 
-/// Figures of one run among several in a section.
+/// Adds the figures of one run to a section, prefixing their labels to tell several runs apart.
 struct Figures<'a> {
     section: &'a mut Section,
     prefix: &'a str,

@@ -1,4 +1,4 @@
-//! Runs the measurements with real processes in small sizes, as a user would.
+//! Smoke tests that run the measurements with real processes at `--quick` sizes, as a user would.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
@@ -72,7 +72,7 @@ fn each_format_is_imported_and_the_sites_are_listed() {
     assert_eq!((counts(0), counts(1)), (vec![100.0, 40.0, 20.0, 20.0], vec![100.0, 100.0]));
 }
 
-/// Returns the results of a command, which needs the binary `driftless` beside it.
+/// Runs a measurement and returns its results, or `None` if the `driftless` binary has not been built.
 fn measured(command: &str) -> Option<Value> {
     if !Path::new(BENCH).with_file_name("driftless").exists() {
         skipped("target/debug/driftless", "`cargo test --workspace` builds it");

@@ -1,4 +1,4 @@
-//! Bundle files from other parties, once unchanged and once with valid checks.
+//! Fuzzes the bundle readers, once with the raw input and once wrapped with valid checksums.
 
 use driftless_core::event::codec::{Reader, Writer};
 use driftless_core::testing;
@@ -7,13 +7,13 @@ use driftless_sync::proto::Interest;
 
 use super::merging::store;
 
-/// The context of the hash for the checks, and the length of a check.
+/// BLAKE3 key derivation context for a bundle's checksums.
 const CONTEXT: &str = "driftless bundle v1";
 const CHECK_BYTES: usize = 16;
-/// Bytes of a part's length.
+/// Size of a part's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// Runs the readers of bundles. The input has the contents of parts, each after its length in two bytes.
+/// Fuzzes the bundle readers. The input is a sequence of parts, each prefixed with a two-byte length.
 pub(super) fn bundle(input: &[u8]) {
     read(input);
     read(&sealed(input));
@@ -39,7 +39,7 @@ fn receipt(input: &[u8]) {
     assert_eq!(Receipt::decode(&receipt.encode()), Ok(receipt), "a decoded value has another encoding");
 }
 
-/// Returns a file of these parts with valid checks, as a malicious maker could write it.
+/// Builds a bundle file with valid checksums from these parts, as a malicious author could.
 fn sealed(contents: &[u8]) -> Vec<u8> {
     let mut file = Writer { bytes: [MAGIC.as_slice(), &[VERSION]].concat() };
     let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
@@ -57,7 +57,7 @@ fn sealed(contents: &[u8]) -> Vec<u8> {
     file.bytes
 }
 
-/// Returns the contents of a file's parts, in the form that [`bundle`] takes.
+/// Extracts a bundle file's parts in the input format of [`bundle`].
 pub(super) fn opened(file: &[u8]) -> Vec<u8> {
     let mut reader = Reader::new(&file[MAGIC.len() + 1..]);
     let mut contents = vec![];

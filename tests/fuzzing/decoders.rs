@@ -1,4 +1,4 @@
-//! Targets for readers of single values.
+//! Fuzz targets for the decoders of single values.
 
 use driftless::cli::yaml;
 use driftless::identity::{AccessToken, JoinAsk, JoinReply, PeerIdentity, SigningRequest, Token};
@@ -18,11 +18,12 @@ pub(super) fn record(input: &[u8]) {
     let Ok(record) = Record::decode(testing::fleet(), input) else { return };
     let again = Record::decode(testing::fleet(), &record.encode());
     assert_eq!(again.ok().as_ref(), Some(&record), "a decoded value has another encoding");
-    // Verification must not panic, with any signer.
+    // Verification must not panic, whoever the signer is.
     match &record {
         Record::Group(group) => {
             let _ = group.verify();
-            // The holder of the authority sees these sentences for any event that a hub puts there.
+            // The holder of the authority key is shown these descriptions for any event that a hub puts in a signing
+            // request.
             let events = group.events().map(|event| (**event).clone()).collect();
             drop(SigningRequest::new(testing::fleet(), events).sentences());
         }
@@ -52,7 +53,7 @@ pub(super) fn vector(input: &[u8]) {
     assert_eq!(again.digest(), vector.digest());
 }
 
-/// Reads a kind, a namespace and a name, or a scope.
+/// Fuzzes the parsing of document names (kind, namespace and name) and of scopes.
 pub(super) fn name(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     if let Ok(scope) = text.parse::<Scope>() {
@@ -70,16 +71,16 @@ pub(super) fn name(input: &[u8]) {
     assert_eq!(document.scope().to_string().parse(), Ok(document.scope()));
 }
 
-/// Reads a leaf certificate, with the issuer of the seeds.
+/// Fuzzes the parsing of a leaf certificate, paired with the seeds' issuer certificate.
 pub(super) fn certificate(input: &[u8]) {
     let (fleet, issuer) = chain();
     let leaf = CertificateDer::from(input.to_vec());
-    // The target ignores the identity, because TLS verifies a chain before any code reads it.
+    // The result is ignored: TLS verifies a chain before any code trusts its identity.
     drop(PeerIdentity::from_connection_certs(fleet, &[leaf.clone(), issuer.clone()]));
     drop(PeerIdentity::from_connection_certs(fleet, &[issuer.clone(), leaf]));
 }
 
-/// Reads requests and answers of joining, and tokens of both kinds.
+/// Fuzzes the parsing of join requests and replies, join tokens and access tokens.
 pub(super) fn join(input: &[u8]) {
     drop(JoinAsk::from_frame(input));
     drop(JoinReply::from_frame(input));

@@ -1,4 +1,4 @@
-//! An engine whose peer sends arbitrary contents in valid frames.
+//! Fuzzes a sync engine whose peer sends arbitrary payloads in well-formed frames.
 
 use driftless_core::event::codec::{Reader, Writer};
 use driftless_core::replica::Replica;
@@ -8,13 +8,13 @@ use driftless_sync::proto::{Engine, EngineConfig, Input, Interest, Output, PeerI
 
 use super::merging::{EDGE, HUB, store};
 
-/// Most frames in one input.
+/// Maximum number of frames in one input.
 const FRAMES_MAX: usize = 64;
-/// The session with the peer.
+/// Id of the session with the peer.
 const SESSION: SessionId = SessionId(1);
 
-/// Runs an engine. The first byte selects the peer. Frames without numbers and checks follow, each after its length
-/// in two bytes.
+/// Fuzzes a hub's engine. The first input byte selects the peer. Frames without sequence numbers or checksums follow,
+/// each prefixed with a two-byte length.
 pub(super) fn engine(input: &[u8]) {
     let Some((who, mut rest)) = input.split_first() else { return };
     let mut hub = Node::hub(HUB, "hub-eu");
@@ -33,7 +33,7 @@ pub(super) fn engine(input: &[u8]) {
     hub.handle(200_001, Input::Closed { session: SESSION, reason: "over".to_owned(), silent_ms: 0 });
 }
 
-/// An engine with its replica, which records the frames that it sends.
+/// A sync engine with its replica, recording the frames that it sends.
 pub(super) struct Node {
     pub(super) replica: Replica<MemoryStore>,
     engine: Engine,

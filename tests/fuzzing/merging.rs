@@ -1,4 +1,5 @@
-//! Operations that no honest node writes, signed by an enrolled hub. The replica executes those that it can.
+//! Fuzzes a replica with arbitrary operations, validly signed by an enrolled hub. The replica applies those that it
+//! can.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -10,11 +11,11 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::store::MemoryStore;
 use driftless_core::testing;
 
-/// The number of a hub's key.
+/// Index of a hub's test key.
 pub(super) const HUB: u16 = 1;
-/// The number of the key of store-1's node.
+/// Index of the test key of store-1's node.
 pub(super) const EDGE: u16 = 3;
-/// Most events from one input.
+/// Maximum number of events built from one input.
 const EVENTS_MAX: usize = 8;
 
 /// Returns a store with two hubs and a site enrolled.
@@ -49,7 +50,7 @@ pub(super) fn header() -> Header {
     }
 }
 
-/// Merges events. The input has their operations, each after its length in two bytes.
+/// Builds, signs and merges events. The input is their encoded operations, each prefixed with a two-byte length.
 pub(super) fn merging(input: &[u8]) {
     let mut replica = testing::open(store(), 2, 9);
     let mut header = header();
@@ -63,7 +64,7 @@ pub(super) fn merging(input: &[u8]) {
         let id = event.id();
         let event = Arc::new(event);
         let group = Group::sign(&testing::key(HUB), vec![event]);
-        // The replica refuses invalid records. An engine would end the session with their sender.
+        // The replica rejects invalid records; an engine would then close the sender's session.
         if replica.merge(&[Record::Group(group).encode()]).is_ok() {
             header.author_seq += 1;
             header.lamport += 1;

@@ -1,12 +1,12 @@
-//! Changes to a seed, as a broken or hostile sender could make them.
+//! Random mutations of a seed, like those of a faulty or hostile sender.
 
 use driftless_sync::sim::random::Random;
 
-/// Longest input, in bytes.
+/// Maximum input length, in bytes.
 const INPUT_BYTES_MAX: usize = 16 << 10;
-/// Most changes to one seed.
+/// Maximum number of mutations applied to one seed.
 const CHANGES_MAX: u64 = 6;
-/// Byte values at which readers often fail.
+/// Boundary byte values that often break parsers.
 const EDGES: [u8; 8] = [0, 1, 0x7f, 0x80, 0xff, 0xfe, b'/', b'"'];
 
 pub(super) fn mutated(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
@@ -32,7 +32,7 @@ pub(super) fn mutated(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
                 drop(bytes.splice(at..at, noise));
             }
             6 => bytes.truncate(at),
-            // The largest number that fits, at a place that may hold a length.
+            // The varint for `u32::MAX`, at a position that may be a length.
             7 => drop(bytes.splice(at..to.min(at + 1), [0xff, 0xff, 0xff, 0xff, 0x0f])),
             _ => {
                 let other = pick(random);

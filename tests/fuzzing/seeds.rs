@@ -1,4 +1,4 @@
-//! The source of the corpus: values that this software writes, and sessions between its engines.
+//! Generates the fuzzing corpus from values that this software writes, and from sessions between its engines.
 
 use std::sync::OnceLock;
 
@@ -21,7 +21,7 @@ use serde_json::json;
 use super::engine::{Node, edge, hub_of, opened};
 use super::merging::{EDGE, HUB, store};
 
-/// Most rounds of frames in a session.
+/// Maximum number of rounds of frames in a recorded session.
 const ROUNDS_MAX: u64 = 40;
 
 /// Returns the seeds of a target.
@@ -43,7 +43,7 @@ pub fn of(name: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// Returns a fleet's id and a hub's issuing certificate. Each run has a new fleet, because keys are random.
+/// Returns a fleet id and a hub's issuing certificate. They differ in each process, because the keys are random.
 pub(super) fn chain() -> &'static (FleetId, CertificateDer<'static>) {
     static CHAIN: OnceLock<(FleetId, CertificateDer<'static>)> = OnceLock::new();
     CHAIN.get_or_init(|| {
@@ -148,7 +148,7 @@ fn vectors() -> Vec<Vec<u8>> {
     hub.scopes().map(|scope| encoded(&hub, scope)).chain(of_edge).collect()
 }
 
-/// Returns three bundles: a hub's for a site, a site's for the hubs, and a snapshot with an extra record.
+/// Returns three bundles: from a hub for a site, from a site for the hubs, and a snapshot with an extra record.
 fn bundles() -> Vec<Vec<u8>> {
     let (hub, edge) = written();
     let site = Purpose::Site { namespace: "acme".into(), site: "store-1".into() };
@@ -199,7 +199,7 @@ fn behind_length(bytes: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes(), bytes].concat()
 }
 
-/// Returns the frames that a peer sends to a hub in an honest session. Both sides have new events.
+/// Returns the frames that a peer sends to a hub in an honest session in which both sides have new events.
 fn conversation(who: u8, peer: PeerInfo, key: u16) -> Vec<u8> {
     let interest = match who {
         0 => Interest::All,

@@ -1,4 +1,4 @@
-//! Rights and credentials.
+//! End-to-end tests of authentication and authorisation.
 
 mod namespaces;
 mod people;

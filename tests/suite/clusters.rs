@@ -1,4 +1,5 @@
-//! `driftless cluster` with real hubs, edges and Kubernetes clusters, through the command line and kubectl.
+//! End-to-end tests of `driftless cluster` with real hubs, edges and Kubernetes clusters, driven by the CLI and
+//! kubectl.
 
 mod applying;
 mod failures;
@@ -15,7 +16,7 @@ use crate::rig::{Fleet, Kubernetes, Outcome, driftless, until, without_settings}
 const HUB: &str = "hub-eu";
 const SITE: &str = "store-17";
 
-/// A process of `driftless cluster`. Dropping it kills it.
+/// A running `driftless cluster` process. Dropping it kills it.
 struct Applier {
     child: Child,
     log: PathBuf,
@@ -33,7 +34,7 @@ impl Applier {
         Self { child, log }
     }
 
-    /// Ends the process in an orderly way.
+    /// Stops the process gracefully, and asserts that it exits successfully.
     fn stop(mut self) {
         drop(self.child.stdin.take());
         assert!(self.child.wait().unwrap().success());
@@ -49,20 +50,20 @@ impl Drop for Applier {
                 std::fs::read_to_string(&self.log).unwrap_or_default()
             );
         }
-        // The kill fails for a process that has already ended.
+        // The kill fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Returns a fleet with one store.
+/// Returns a fleet with one hub and one site.
 fn one_store() -> Fleet {
     let mut fleet = Fleet::new();
     fleet.edge(HUB, SITE);
     fleet
 }
 
-/// Runs a command at the hub. Its arguments have no spaces.
+/// Runs a CLI command at the hub, splitting `line` at spaces.
 fn run(fleet: &Fleet, line: &str) -> Outcome {
     fleet.cli(HUB, &line.split(' ').collect::<Vec<_>>())
 }
@@ -76,7 +77,7 @@ fn push(fleet: &Fleet, app: &str, version: &str, objects: &[Value]) {
     run(fleet, &format!(r#"patch app/{app} -p {{"spec":{{"namespace":"pos"}}}}"#)).ok();
 }
 
-/// Writes the profile `base`. `apps` are written as `till=1 db=2`, and `more` has further parts of the resource.
+/// Writes the profile `base`. `apps` has the form `till=1 db=2`, and `more` has further fields of the resource.
 fn profile(fleet: &Fleet, apps: &str, mut more: Value) {
     let entry = |(app, version): (&str, &str)| json!({"app": app, if version == "stable" { "channel" } else { "version" }: version});
     more["spec"]["apps"] = apps.split_whitespace().map(|app| entry(app.split_once('=').unwrap())).collect();
@@ -99,7 +100,7 @@ fn condition(status: &Value, kind: &str) -> Value {
         .unwrap_or_default()
 }
 
-/// Waits until the status of the store at a node is as wanted, and returns it.
+/// Waits until the site's status at a node satisfies `condition`, and returns it.
 #[track_caller]
 fn until_status(fleet: &Fleet, node: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     let mut last = Value::Null;
@@ -114,7 +115,7 @@ fn until_status(fleet: &Fleet, node: &str, is_so: impl Fn(&Value) -> bool) -> Va
     last
 }
 
-/// Waits until the hub knows that the store runs all that it should, and that its apps are ready.
+/// Waits until the hub reports that the site has applied its desired state and that its apps are ready.
 #[track_caller]
 fn until_ready(fleet: &Fleet) -> Value {
     let is_true = |status: &Value, kind| condition(status, kind)["status"] == "True";
@@ -123,7 +124,7 @@ fn until_ready(fleet: &Fleet) -> Value {
     })
 }
 
-/// Waits until an app fails for a reason, and returns the message.
+/// Waits until an app has failed with `reason`, and returns the failure message.
 #[track_caller]
 fn until_failed(fleet: &Fleet, app: &str, reason: &str) -> String {
     let fails = |status: &Value| {
@@ -133,7 +134,7 @@ fn until_failed(fleet: &Fleet, app: &str, reason: &str) -> String {
     until_status(fleet, HUB, fails)["cluster"]["apps"][app]["message"].as_str().unwrap().to_owned()
 }
 
-/// Returns kind and name of the ApplySet's members, which kubectl finds by the parent alone.
+/// Returns the kind and name of each ApplySet member, discovered from the parent object alone as kubectl does.
 fn members(cluster: &Kubernetes) -> Vec<String> {
     let parent = &cluster.get("-n driftless-system secret/driftless")["metadata"];
     let kinds =

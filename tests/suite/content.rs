@@ -1,4 +1,4 @@
-//! The content of releases with real hubs and edges, through the command line.
+//! End-to-end tests of release content with real hubs and edges, driven by the CLI.
 
 mod images;
 mod layout;
@@ -19,7 +19,7 @@ fn run(fleet: &Fleet, node: &str, line: &str) -> Outcome {
     fleet.cli(node, &line.split(' ').collect::<Vec<_>>())
 }
 
-/// Returns bytes that a seed determines.
+/// Returns `length` deterministic pseudo-random bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut random = Random::new(seed);
     std::iter::repeat_with(|| random.bits().to_le_bytes()).flatten().take(length).collect()
@@ -34,14 +34,14 @@ fn push(fleet: &Fleet, version: u64, length: usize) -> Digest {
     Digest::of(&bytes)
 }
 
-/// Lets all sites run these apps.
+/// Applies a profile that assigns these apps to all sites.
 fn profile(fleet: &Fleet, apps: Value, more: &[&str]) -> Outcome {
     let profile = json!({"apiVersion": "driftless.dev/v1", "kind": "Profile", "metadata": {"name": "base"},
         "spec": {"priority": 1, "selector": {"matchAll": true}, "apps": apps}});
     fleet.cli_with(HUB, &[&["apply", "-f", "-"], more].concat(), &profile.to_string())
 }
 
-/// Lets all sites follow the channel of `till`, and wait for its content.
+/// Makes all sites follow the `stable` channel of `till`, with `waitForContent` set.
 fn follow_till(fleet: &Fleet) {
     run(fleet, HUB, r#"patch app/till -p {"spec":{"waitForContent":true}}"#).ok();
     profile(fleet, json!([{"app": "till", "channel": "stable"}]), &[]).ok();
@@ -70,7 +70,7 @@ fn version_at(fleet: &Fleet, node: &str) -> Option<u64> {
     config["apps"]["till"]["version"].as_str()?.parse().ok()
 }
 
-/// Reads a blob from a node as a client does, and returns the digest of the file.
+/// Downloads a blob from a node with `catalog fetch`, and returns the digest of the resulting file.
 fn fetched(fleet: &Fleet, node: &str, digest: Digest) -> Option<Digest> {
     let file = fleet.path("fetched");
     let outcome = run(fleet, node, &format!("catalog fetch {digest} --output {}", file.display()));

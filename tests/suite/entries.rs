@@ -1,4 +1,4 @@
-//! What programs in other languages read and write: a site's entries, and exports to Automerge.
+//! Interfaces for programs in other languages: a site's entries over HTTP, and exports to Automerge.
 
 mod automerge;
 mod commands;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::rig::{Fleet, Outcome};
 
-/// A program that calls one node with an access token.
+/// An HTTP client that calls one node with an access token, as an application would.
 struct Program {
     url: String,
     root: String,
@@ -19,7 +19,7 @@ struct Program {
 }
 
 impl Program {
-    /// Creates the user `till` with a role.
+    /// Creates a client for `node`, with a new token for the user `till` that has `role`.
     fn at(fleet: &Fleet, node: &str, role: &str) -> Self {
         let token = fleet.cli("hub-eu", &["token", "create", "--user", "till", "--role", role]).ok().stdout;
         let root = fleet.path(node).join("identity/root.pem").display().to_string();
@@ -51,7 +51,7 @@ impl Program {
         response
     }
 
-    /// Requires that a request fails with a status, and with a message that has these words.
+    /// Asserts that a request fails with the status `expected` and a message that contains `words`.
     #[track_caller]
     fn refused(&self, request: &str, body: Option<Value>, expected: u16, words: &str) {
         let (status, response) = self.send(request, &[], body);

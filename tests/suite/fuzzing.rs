@@ -8,9 +8,9 @@ use std::time::Instant;
 use driftless_core::testing::cases;
 use driftless_tests::fuzzing::{TARGETS, committed, corpus, run, seeds};
 
-/// The number of inputs for one target in the second tier.
+/// Number of inputs per target in the second test tier.
 const INPUTS: u32 = 20_000;
-/// The default number for targets that create a replica for each input.
+/// Default number of inputs for the slower targets that create a replica for each input.
 const INPUTS_OF_REPLICAS: u32 = 2_000;
 
 #[test]
@@ -46,7 +46,7 @@ fn every_target_has_its_file_and_its_seeds() {
         assert!(text.contains(&format!("target(\"{name}\")")), "{name}");
         let seeds = seeds_of(name);
         assert!(!seeds.is_empty(), "{name}");
-        // After a change of format, every reader would refuse old seeds at once.
+        // After a format change, the decoders would reject stale seeds immediately, and fuzzing would cover little.
         let made = if *name == "certificate" { seeds.clone() } else { seeds::of(name) };
         assert!(made == seeds, "the corpus of {name} is not what is written today: see write_the_corpus");
     }
@@ -65,7 +65,7 @@ fn write_the_corpus() {
     }
 }
 
-/// Returns the committed seeds. Certificates expire, so the test makes new ones.
+/// Returns the committed seeds, or fresh ones for certificates, which expire.
 fn seeds_of(name: &str) -> Vec<Vec<u8>> {
     match name {
         "certificate" => seeds::certificates(),

@@ -1,4 +1,4 @@
-//! Tests with the files of other systems.
+//! End-to-end tests that import files from other systems.
 
 mod again;
 mod files;

@@ -1,10 +1,11 @@
-//! A hub answers as a real Kubernetes API server does.
+//! Conformance tests: a hub must respond as a real Kubernetes API server does.
 //!
-//! `tests/judged/cases/` has the requests, and `tests/judged/recording.jsonl` what Kubernetes answered. The table of
-//! intended differences is in `docs/API.md`. Any other difference fails, and so does a row without one.
+//! `tests/judged/cases/` has the requests, and `tests/judged/recording.jsonl` has Kubernetes' responses. Intended
+//! differences are listed in a table in `docs/API.md`. Any other difference fails the test, as does a row that matches
+//! no difference.
 //!
-//! `tests/judged/open.txt` has the titles of cases that still have to become equal. With `DRIFTLESS_RECORD` the test
-//! renews that list.
+//! `tests/judged/open.txt` lists the titles of cases that are known not to conform yet. With `DRIFTLESS_RECORD` set,
+//! the test rewrites that list.
 
 mod cases;
 mod control_plane;
@@ -26,14 +27,14 @@ use self::cases::Case;
 use self::server::Server;
 use crate::rig::{Fleet, Kubernetes};
 
-/// Cases that run at a time, each in a namespace of its own.
+/// Number of cases that run concurrently, each in its own namespace.
 const CASES_AT_A_TIME: usize = 24;
-/// How long a watch has to be quiet until it counts as complete.
+/// Time without events after which a watch counts as complete.
 const QUIET: Duration = Duration::from_millis(500);
-/// The same, where no recording says how many events come.
+/// Time without events after which a watch counts as complete, if no recording says how many to expect.
 const QUIET_AT_FIRST: Duration = Duration::from_secs(3);
 
-/// Cases that Kubernetes 1.34, which `.ci/tools` installs, answers differently from the later release of the recording.
+/// Cases in which Kubernetes 1.34, installed by `.ci/tools`, differs from the later release that was recorded.
 const DIFFERENT_IN_1_34: [&str; 7] = [
     "delete with a body that is no JSON",
     "patch the status",
@@ -44,7 +45,7 @@ const DIFFERENT_IN_1_34: [&str; 7] = [
     "watch with first events of nothing",
 ];
 
-/// What each step of each case answers, by title.
+/// Normalised responses to each step of each case, by case title.
 type Answers = BTreeMap<String, Vec<Value>>;
 
 #[test]
@@ -68,7 +69,7 @@ fn a_hub_answers_as_kubernetes_does() {
     assert!(new.is_empty(), "{} cases differ from Kubernetes:\n{}", new.len(), new.join("\n"));
 }
 
-/// With `DRIFTLESS_RECORD` the test writes the recording instead.
+/// With `DRIFTLESS_RECORD` set, the test writes the recording instead of checking it.
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
 fn the_recording_is_what_kubernetes_answers() {
@@ -97,7 +98,7 @@ fn the_recording_is_what_kubernetes_answers() {
     assert!(changed.is_empty(), "{version} answers differently than recorded: {changed:#?}");
 }
 
-/// Runs all cases at a server, and returns what it answers.
+/// Runs all cases against a server, and returns its responses.
 async fn run(server: &Server, cases: &[Case], recorded: &Answers, needs_namespaces: bool) -> Answers {
     let titles: BTreeSet<&String> = cases.iter().map(|case| &case.title).collect();
     assert_eq!(titles.len(), cases.len(), "two cases have the same title");
@@ -119,7 +120,7 @@ async fn run(server: &Server, cases: &[Case], recorded: &Answers, needs_namespac
     running.join_all().await.into_iter().collect()
 }
 
-/// What Kubernetes answered. The first line names the version of the server.
+/// Reads Kubernetes' recorded responses. The file's first line names the server version.
 fn recording() -> Answers {
     let text = std::fs::read_to_string(cases::folder().join("recording.jsonl")).unwrap();
     let lines = text.lines().skip(1).map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -130,7 +131,7 @@ fn recording() -> Answers {
     answers.collect()
 }
 
-/// Whether the tests write down what they see, instead of comparing it.
+/// Returns whether the tests should record their results instead of comparing them.
 fn is_recording() -> bool {
     std::env::var_os("DRIFTLESS_RECORD").is_some()
 }

@@ -101,7 +101,7 @@ fn expanded(directive: &str, results: &Results) -> anyhow::Result<String> {
             found.map_or_else(|| MISSING.to_owned(), value)
         }
         "cell" => {
-            let (row, column) = figure.trim().rsplit_once(" / ").context("a row and a column are named")?;
+            let (row, column) = figure.trim().rsplit_once(" / ").context("expected ROW / COLUMN")?;
             list(&section["tables"])
                 .iter()
                 .find_map(|table| cell_of(table, row, column))

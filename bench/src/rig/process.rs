@@ -1,15 +1,15 @@
-//! Memory, disk and CPU statistics of a process, from the kernel.
+//! Memory, disk and CPU statistics of a process, read from `/proc`.
 
 use anyhow::Context as _;
 
-/// Resident memory, in bytes.
+/// Resident memory of a process, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Resident {
-    /// All resident memory, including the program's text and shared libraries.
+    /// All resident memory, including program text and shared libraries (`VmRSS`).
     pub(crate) total: u64,
-    /// Memory that the process allocated: heap and stacks.
+    /// Anonymous resident memory: heap and stacks (`RssAnon`).
     pub(crate) own: u64,
-    /// The peak of all resident memory.
+    /// Peak of total resident memory (`VmHWM`).
     pub(crate) peak: u64,
 }
 
@@ -28,17 +28,17 @@ pub(crate) fn resident(pid: u32) -> anyhow::Result<Resident> {
     Ok(Resident { total: field("VmRSS:")?, own: field("RssAnon:")?, peak: field("VmHWM:")? })
 }
 
-/// Bytes that a process has written so far.
+/// Cumulative bytes written by a process, from `/proc/PID/io`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Written {
-    /// Bytes passed to the kernel, for any kind of file.
+    /// Bytes passed to write system calls, for any kind of file (`wchar`).
     pub(crate) given: u64,
-    /// Bytes of dirtied pages for block devices. A file system in memory has none.
+    /// Bytes of page cache dirtied for block devices (`write_bytes`). Always zero on tmpfs.
     pub(crate) pages: u64,
 }
 
 impl Written {
-    /// Returns the bytes written after `before`.
+    /// Returns the bytes written since the earlier reading `before`.
     pub(crate) fn since(self, before: Self) -> Self {
         Self { given: self.given - before.given, pages: self.pages - before.pages }
     }
@@ -63,7 +63,7 @@ pub(crate) fn thread_cpu_seconds() -> f64 {
 
 /// Returns the CPU time of a process in seconds.
 pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
-    /// Linux reports hundredths of a second to programs, independent of the kernel's own unit.
+    /// `USER_HZ`: Linux reports CPU time in hundredths of a second, whatever the kernel's own tick rate.
     const TICKS_PER_SECOND: f64 = 100.0;
     let path = format!("/proc/{pid}/stat");
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;

@@ -1,12 +1,12 @@
-//! Progress messages of long runs, on standard error, so that standard output has only results.
+//! Progress messages for long runs. They go to standard error, so that standard output has only results.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-/// Pauses between two messages, for a terminal and for a file.
+/// Minimum interval between messages, on a terminal and otherwise.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
-/// Counts the steps of one part of a run.
+/// Rate-limited progress indicator for one phase of a run.
 #[derive(Debug)]
 pub(crate) struct Progress {
     what: String,
@@ -17,7 +17,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Starts a part with a number of steps, and reports its start.
+    /// Starts a phase with `of` steps, and prints its first message.
     pub(crate) fn new(what: impl Into<String>, of: u64) -> Self {
         let now = Instant::now();
         let progress = Self {
@@ -31,7 +31,7 @@ impl Progress {
         progress
     }
 
-    /// Reports the number of completed steps.
+    /// Prints the number of completed steps, unless the last message was too recent.
     pub(crate) fn at(&mut self, done: u64) {
         let pause = if self.terminal { PAUSES.0 } else { PAUSES.1 };
         if self.said.elapsed() >= pause {
@@ -48,7 +48,7 @@ impl Progress {
         } else {
             eprintln!("{what}: {done} of {of}, {seconds} s")
         }
-        // A closed standard error needs no report.
+        // Ignore errors from a closed standard error.
         let _ = std::io::stderr().flush();
     }
 }

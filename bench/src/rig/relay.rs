@@ -1,5 +1,5 @@
-//! A UDP relay between one edge and its hub. It counts the bytes that a link would carry, and can limit them to the
-//! link's rate or lose some.
+//! A UDP relay between one edge and its hub. It counts the bytes that a link would carry, and can simulate a limited
+//! rate, latency and packet loss.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,19 +9,19 @@ use std::time::{Duration, Instant};
 
 use driftless_core::testing::random::Random;
 
-/// Bytes of an IPv4 and a UDP header, which every datagram has on a wire.
+/// Size of the IPv4 and UDP headers, counted for every datagram.
 const HEADER_BYTES: u64 = 28;
-/// Longest time that data waits for the link. The relay drops later data, as a modem with a full buffer does.
+/// Maximum queueing delay. Datagrams that would wait longer are dropped, as by a modem with a full buffer.
 const BUFFER: Duration = Duration::from_secs(1);
 
-/// The rate and latency of a link, for each direction.
+/// Bandwidth and one-way latency of a simulated link, the same in both directions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Link {
     pub(crate) kbit_per_second: u64,
     pub(crate) latency: Duration,
 }
 
-/// Traffic since the relay was opened.
+/// Traffic that has passed through the relay.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Passed {
     /// Bytes to the hub, including headers.
@@ -30,7 +30,7 @@ pub(crate) struct Passed {
     pub(crate) down: u64,
     /// Datagrams in both directions.
     pub(crate) datagrams: u64,
-    /// Datagrams dropped in both directions for lack of room. They do not count as passed.
+    /// Datagrams dropped in either direction because the queue was full. They are not included in the other counts.
     pub(crate) dropped: u64,
 }
 
@@ -56,7 +56,7 @@ impl Passed {
     }
 }
 
-/// A relay that runs until the process ends.
+/// A UDP relay between an edge and a hub. Its threads run until the process exits.
 #[derive(Debug)]
 pub(crate) struct Relay {
     address: SocketAddr,
@@ -88,12 +88,12 @@ impl Counters {
 }
 
 impl Relay {
-    /// Opens a relay to the hub at `hub`, without a limit.
+    /// Opens a relay to `hub` with no rate limit or latency.
     pub(crate) fn open(hub: SocketAddr) -> anyhow::Result<Self> {
         Self::over(hub, None)
     }
 
-    /// Opens a relay to the hub at `hub`, over a link if one is given.
+    /// Opens a relay to `hub` that simulates `link`, if one is given.
     pub(crate) fn over(hub: SocketAddr, link: Option<Link>) -> anyhow::Result<Self> {
         let to_edge = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         let to_hub = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -114,7 +114,7 @@ impl Relay {
         self.address
     }
 
-    /// Loses this many of 1,000 datagrams from now on, in each direction. They count as passed.
+    /// Sets the random packet loss in each direction, per 1,000 datagrams. Lost datagrams are still counted as traffic.
     pub(crate) fn lose(&self, per_mille: u64) {
         self.counters.loss_per_mille.store(per_mille, Ordering::Relaxed);
     }
@@ -124,7 +124,7 @@ impl Relay {
         self.counters.edge().map(|(_, since)| since)
     }
 
-    /// Returns the traffic so far.
+    /// Returns the traffic since the relay was opened.
     pub(crate) fn passed(&self) -> Passed {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let Counters { up, down, datagrams, dropped, .. } = &*self.counters;
@@ -132,7 +132,7 @@ impl Relay {
     }
 }
 
-/// One direction of a relay.
+/// The sockets for one direction of a relay.
 struct Way {
     from: UdpSocket,
     to: UdpSocket,
@@ -140,8 +140,8 @@ struct Way {
 }
 
 impl Way {
-    /// Carries datagrams until the process ends. The link sends one datagram at a time, at its rate. Each datagram
-    /// arrives after the latency.
+    /// Forwards datagrams until the process exits. A simulated link serialises them at its rate, and delivers each
+    /// after its latency.
     fn carry(self, link: Option<Link>, counters: &Arc<Counters>) {
         let mut buffer = vec![0; 65_536];
         let delayed = link.map(|_| self.delayed(Arc::clone(counters)));
@@ -188,7 +188,7 @@ impl Way {
     }
 }
 
-/// Sends a datagram. A refused datagram is lost, as on any link, and QUIC sends its data again.
+/// Sends a datagram, ignoring errors: it is then lost as on any link, and QUIC retransmits.
 fn send(to: &UdpSocket, is_up: bool, datagram: &[u8], counters: &Counters) {
     let _ = match (is_up, counters.edge()) {
         (true, _) => to.send(datagram),

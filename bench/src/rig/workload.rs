@@ -1,4 +1,4 @@
-//! The workload of measurements: profiles of about 1 KB, with changes of one field at a time.
+//! The standard benchmark workload: profiles of about 1 KB, changed one field at a time.
 
 use std::sync::LazyLock;
 
@@ -6,20 +6,20 @@ use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{ChangeRequest, Write};
 use serde_json::{Value, json};
 
-/// The time of all events. No measurement depends on it.
+/// Timestamp of all events. No measurement depends on it.
 pub(crate) const TIME_MS: u64 = 1_700_000_000_000;
-/// The user who makes the changes.
+/// User to whom the changes are attributed.
 const BY: &str = "fleet/operator/ann";
-/// Values that no change touches, so that a profile has about 1 KB of JSON.
+/// Number of constant values that pad a profile to about 1 KB of JSON.
 const SETTINGS: usize = 24;
 
-/// Returns the profile with this number.
+/// Returns the document name of profile `number`.
 pub(crate) fn profile(number: usize) -> Document {
     Document::new(Kind::Profile, "default", &format!("profile-{number}")).expect("a valid name")
 }
 
-/// Returns a write that creates a profile of about 1 KB. The profile selects no site, because the measurements cover
-/// replication and not configuration at an edge.
+/// Returns a write that creates a profile of about 1 KB. It selects no site, so that only replication is measured and
+/// edges apply no configuration.
 pub(crate) fn make(number: usize) -> Write {
     Write::new(profile(number), ChangeRequest::Put(resource(number)), BY, TIME_MS)
 }
@@ -34,14 +34,14 @@ pub(crate) fn patch(value: u64) -> Value {
     json!({"spec": {"values": {"service": {"replicas": value}}}})
 }
 
-/// Returns a whole profile with a value, for stores that know no fields.
+/// Returns the full JSON of a profile with `value`, for key-value stores that cannot update single fields.
 pub(crate) fn whole(number: usize, value: u64) -> Vec<u8> {
     static AROUND: LazyLock<String> = LazyLock::new(|| resource(0).to_string());
     let named = AROUND.replacen("profile-0", &format!("profile-{number}"), 1);
     named.replacen(r#""replicas":0"#, &format!(r#""replicas":{value}"#), 1).into_bytes()
 }
 
-/// Returns the value of a profile that [`whole`] made. It parses nothing else, so that followers cost the driver little.
+/// Extracts the value from JSON produced by [`whole`]. It avoids a full parse, to keep the benchmark driver's cost low.
 pub(crate) fn value_in(bytes: &[u8]) -> Option<u64> {
     let (_, rest) = std::str::from_utf8(bytes).ok()?.split_once(r#""replicas":"#)?;
     rest.split_once('}')?.0.parse().ok()

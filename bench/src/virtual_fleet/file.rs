@@ -1,4 +1,4 @@
-//! Scenario files in TOML, with their defaults.
+//! The TOML format of scenario files, and its defaults.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::recordings::{self, RecordingFile};
 
-/// Scenarios that are part of the program.
+/// Built-in scenarios, by name.
 pub(super) const BUILT_IN: [(&str, &str); 4] = [
     ("quick", include_str!("../../scenarios/quick.toml")),
     ("outage", include_str!("../../scenarios/outage.toml")),
@@ -16,11 +16,11 @@ pub(super) const BUILT_IN: [(&str, &str); 4] = [
     ("federation", include_str!("../../scenarios/federation.toml")),
 ];
 
-/// Most nodes of a fleet. Each has its own key.
+/// Maximum number of nodes in a fleet, limited by the number of test keys.
 const NODES_MAX: usize = 65_000;
 const MS_PER_HOUR: f64 = 3_600_000.0;
 
-/// A scenario as its file defines it.
+/// A scenario as written in its TOML file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct File {
@@ -35,7 +35,7 @@ pub(super) struct File {
     #[serde(default = "one_node")]
     pub(super) nodes_per_site: usize,
     pub(super) machines_per_site: usize,
-    /// Events of operators in each site's scope before the run.
+    /// Number of operator events in each site's scope before the run starts.
     #[serde(default)]
     pub(super) history_per_site: usize,
     pub(super) busy_seconds: u64,
@@ -60,7 +60,8 @@ pub(super) struct LinksFile {
     idle_timeout_seconds: u64,
 }
 
-/// One kind of link: a constant rate, or recordings. Each connection follows one of the recordings.
+/// One class of link, with either a constant rate or recorded capacities. Each connection replays one of the
+/// recordings.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LinkFile {
@@ -75,10 +76,10 @@ struct LinkFile {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct WorkFile {
-    /// Changes of each machine.
+    /// Change rate of each machine.
     machine_changes_per_hour: f64,
     followed_one_in: u64,
-    /// Changes in the whole fleet.
+    /// Rate of operator changes across the whole fleet.
     operator_changes_per_hour: f64,
     pub(super) policies_at_seconds: Vec<u64>,
     until_seconds: Option<u64>,
@@ -140,7 +141,7 @@ impl File {
         Ok(Self { name: name.to_owned(), ..file })
     }
 
-    /// Returns the scenario to run, with the recordings of its links.
+    /// Validates the file and builds the simulator's scenario, loading any link recordings.
     pub(super) fn scenario(&self) -> anyhow::Result<Scenario> {
         let hubs = self.regions * self.hubs_per_region;
         ensure!(hubs > 0 && self.sites > 0, "a fleet has at least one hub and one site");
@@ -227,7 +228,7 @@ fn ms(seconds: u64) -> u64 {
     seconds * 1_000
 }
 
-/// Returns the mean time between events for a rate. A rate of zero gives 0, which means never.
+/// Converts a rate per hour into the mean milliseconds between events. A rate of zero gives 0, which means never.
 fn every_ms(per_hour: f64) -> u64 {
     if per_hour > 0.0 { (MS_PER_HOUR / per_hour).round().max(1.0) as u64 } else { 0 }
 }

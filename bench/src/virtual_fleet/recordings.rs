@@ -1,5 +1,5 @@
-//! Recorded capacities of links. They are in `../shared/data` beside the project, or in the directory that
-//! `DRIFTLESS_SHARED_DATA` names.
+//! Reads recorded link capacities from `../shared/data` next to the project, or from the directory in
+//! `DRIFTLESS_SHARED_DATA`.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -9,22 +9,23 @@ use anyhow::{Context as _, bail, ensure};
 use driftless_sync::sim::{Capacity, Recording};
 use serde::Deserialize;
 
-/// Most bytes of a decompressed recording, or of an archive of recordings.
+/// Maximum decompressed size of a recording or an archive of recordings.
 const RECORDING_BYTES_MAX: u64 = 64 << 20;
-/// Size of an archive's header. Contents are padded to a multiple of it.
+/// Size of a tar header. File contents are padded to a multiple of it.
 const TAR_BLOCK_BYTES: usize = 512;
 
-/// Two files of deliveries, or an archive of rates. Each rate of an archive serves both directions.
+/// Source of link recordings: a pair of packet delivery traces, or an archive of rate traces that each apply to both
+/// directions.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, untagged)]
 pub(super) enum RecordingFile {
-    /// Each line has the millisecond of one delivery of 1,500 bytes.
+    /// Each line is the time in milliseconds at which one 1,500-byte packet can be delivered.
     Deliveries { up: PathBuf, down: PathBuf },
-    /// A tar archive. Each line of its files has a second and a rate in Mbit/s.
+    /// A tar archive of files in which each line has a time in seconds and a rate in Mbit/s.
     Archive { archive: PathBuf },
 }
 
-/// Reads recordings.
+/// Reads and parses all the listed recordings.
 pub(super) fn read(files: &[RecordingFile]) -> anyhow::Result<Vec<Recording>> {
     let mut recordings = vec![];
     for file in files {
@@ -52,7 +53,7 @@ fn deliveries(path: &Path) -> anyhow::Result<Arc<Capacity>> {
     Ok(Arc::new(capacity.with_context(|| format!("{}: nothing was delivered", path.display()))?))
 }
 
-/// Parses lines with a second and a rate in Mbit/s.
+/// Parses a rate trace: lines with a time in seconds and a rate in Mbit/s.
 pub(super) fn rates(text: &str) -> anyhow::Result<Capacity> {
     let rows: Result<Vec<(u64, u64)>, anyhow::Error> = text
         .lines()

@@ -15,7 +15,7 @@ fn passes(file: &File) -> Report {
     run(&file.scenario().unwrap(), file.seed).unwrap_or_else(|failure| panic!("{failure}"))
 }
 
-/// Returns the federation with fewer and smaller sites. Its hour has as many faults as a normal day.
+/// Returns the `federation` scenario with fewer and smaller sites, and a normal day's faults compressed into its hour.
 fn small_federation() -> File {
     let (name, text) = file::BUILT_IN.into_iter().find(|(name, _)| *name == "federation").unwrap();
     let text = text
@@ -48,7 +48,7 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(first.trace, passes(&File { seed: 2, ..file }).trace);
 }
 
-/// The cost of a return at the hubs depends on the missed events, not on the size of the log.
+/// The hubs' cost for a reconnecting edge depends on the events that it missed, not on the size of the log.
 #[test]
 #[ignore = "second tier: large"]
 fn returning_costs_the_same_whatever_the_size_of_the_log() {

@@ -1,10 +1,11 @@
-//! Real histories of configuration repositories, as the events that their writers would have made in Driftless.
+//! Converts real Git histories of configuration repositories into the events that their authors would have written in
+//! Driftless.
 //!
-//! Each file is a document, and each commit that changes it is an event of its writer. The commit graph gives the
-//! causality. An event depends on the last events of its file among the ancestors of its commit.
+//! Each file is a document, and each commit that changes it is an event by the commit's author. Causality follows the
+//! commit graph: an event depends on the latest events for its file among the commit's ancestors.
 //!
-//! A person's merge becomes an event in two cases: the automatic merge differs from it, or it leaves a conflict.
-//! Versions that are no YAML, or too large for a document, are skipped and counted.
+//! A manual merge becomes an event only if the automatic merge differs from it or leaves a conflict. File versions that
+//! are not YAML, or are too large for a document, are skipped and counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -22,43 +23,43 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// The registers of one version of a file, as JSON text by path.
+/// One version of a file as registers: JSON text by path.
 pub type Content = BTreeMap<String, Arc<str>>;
 
-/// A history, with the merges that people made in it.
+/// A repository's history as events, with its manual merges.
 #[derive(Debug, Default)]
 pub struct Trace {
-    /// Every event, after its dependencies and after its predecessors in the chain.
+    /// All events in topological order: each after its dependencies and its predecessors in the chain.
     pub events: Vec<Arc<Event>>,
-    /// The number of writers. Their keys have the numbers from 1 to this.
+    /// Number of distinct authors. They use the test keys from 1 to this number.
     pub writers: u16,
-    /// Merges by people that had to combine content.
+    /// Manual merges that had to combine content from both sides.
     pub merges: Vec<Merge>,
-    /// Skipped versions of files.
+    /// Number of file versions that were skipped as unreadable.
     pub unreadable: usize,
-    /// Merges by people that cannot be compared, because the resulting file is deleted or skipped.
+    /// Number of manual merges that cannot be compared, because the resulting file was deleted or skipped.
     pub unjudged: usize,
 }
 
-/// A merge of two versions, by a person and by Driftless.
+/// One file's merge in a repository's history, with both the manual and the automatic result.
 #[derive(Debug)]
 pub struct Merge {
-    /// The file.
+    /// Path of the file in the repository.
     pub path: String,
-    /// The commit.
+    /// Id of the merge commit.
     pub commit: String,
     /// The automatic merge of all events of both sides.
     pub state: DocumentState,
-    /// The common version of both sides, if there is one.
+    /// The file at the merge base; empty if there is none.
     pub base: Content,
-    /// The versions of both sides.
+    /// The file on each side of the merge.
     pub sides: [Content; 2],
-    /// The person's result.
+    /// The result of the manual merge.
     pub human: Content,
 }
 
 impl Trace {
-    /// Reads `NAME.*.ndjson.zst` in the directory of traces.
+    /// Reads the files `NAME.*.ndjson.zst` in `directory`, and converts them into events.
     pub fn read(directory: &Path, name: &str) -> anyhow::Result<Self> {
         let lines = |what: &str| directory.join(format!("{name}.{what}.ndjson.zst"));
         let blobs: Vec<Blob> = read(&lines("blobs"))?;
@@ -69,8 +70,8 @@ impl Trace {
         Ok(replay.trace)
     }
 
-    /// Returns the positions of all events in a possible order of delivery. The order is random, but keeps each event
-    /// after its dependencies and its predecessors in the chain.
+    /// Returns the indices of all events in a random causal delivery order, in which each event follows its
+    /// dependencies and its predecessors in the chain.
     pub fn shuffled(&self, seed: u64) -> Vec<usize> {
         let places: BTreeMap<EventId, usize> = self.events.iter().map(|event| event.id()).zip(0..).collect();
         let mut waits = vec![0usize; self.events.len()];
@@ -86,7 +87,7 @@ impl Trace {
         let mut order = Vec::with_capacity(self.events.len());
         let mut random = seed;
         while !ready.is_empty() {
-            // This is the step of a splitmix generator. Any sequence without a pattern works.
+            // One SplitMix step. Any pseudo-random sequence would do.
             random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mixed = (random ^ (random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             let place = ready.swap_remove((mixed >> 33) as usize % ready.len());
@@ -141,10 +142,10 @@ fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Vec<T>> {
     BufReader::new(decoder).lines().map(|line| Ok(serde_json::from_str(&line?)?)).collect()
 }
 
-/// A file, as one commit has it.
+/// The state of a file at one commit.
 #[derive(Debug, Clone, Default)]
 struct Version {
-    /// The last events of the file, in ascending order.
+    /// The file's head events, sorted by id.
     heads: Vec<EventId>,
     /// `None` if the file does not exist.
     content: Option<Arc<Content>>,
@@ -154,9 +155,9 @@ type Tree = BTreeMap<Arc<str>, Version>;
 
 struct Replay {
     blobs: BTreeMap<String, String>,
-    /// The files that people merged, by commit.
+    /// Manually merged files, by commit.
     merged: BTreeMap<String, Vec<HumanFile>>,
-    /// Trees of commits that still have unread children, with the number of these.
+    /// Trees of commits that still have unprocessed children, with the number of those children.
     trees: BTreeMap<String, (Tree, usize)>,
     children: BTreeMap<String, usize>,
     documents: BTreeMap<Arc<str>, Document>,
@@ -250,7 +251,7 @@ impl Replay {
         }
     }
 
-    /// Writes one side's change of a file. A change that affects no register makes no event.
+    /// Appends an event for a non-merge change to a file, unless no register changes.
     fn write(
         &mut self,
         commit: &Commit,
@@ -281,8 +282,8 @@ impl Replay {
         Version { heads: vec![event], content: wanted }
     }
 
-    /// Merges a file that both sides changed. If the automatic merge differs from the person's, the person's result
-    /// becomes an event on top.
+    /// Merges a file that both sides changed. If the automatic merge differs from the manual one or has conflicts, the
+    /// manual result is appended as an event.
     fn merge(
         &mut self,
         commit: &Commit,
@@ -316,7 +317,7 @@ impl Replay {
         Ok(Version { heads: vec![event], content: human })
     }
 
-    /// Records the person's merge of a file beside the automatic one.
+    /// Records a file's manual merge together with the automatic one, for later comparison.
     fn compare(
         &mut self,
         commit: &Commit,
@@ -343,7 +344,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns the events of both sides from which no event of the other side descends, in ascending order.
+    /// Returns the heads of the union of both sides: those events that are not an ancestor of another, sorted by id.
     fn heads(&self, ours: &[EventId], theirs: &[EventId]) -> Vec<EventId> {
         if ours == theirs {
             return ours.to_vec();
@@ -423,7 +424,7 @@ impl Replay {
         id
     }
 
-    /// Returns the registers of a blob. Several documents in one file are keyed by their position.
+    /// Parses a blob into registers. If the file has several YAML documents, they are keyed by index.
     fn content(&self, blob: Option<&str>) -> Result<Option<Arc<Content>>, Unreadable> {
         let Some(blob) = blob else { return Ok(None) };
         let text = self.blobs.get(blob).ok_or(Unreadable)?;
@@ -443,5 +444,5 @@ impl Replay {
     }
 }
 
-/// The version cannot become a document.
+/// Error for a file version that cannot be converted into a document.
 struct Unreadable;

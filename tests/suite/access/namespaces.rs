@@ -1,4 +1,4 @@
-//! Two namespaces on one hub: user names and the status stay within each.
+//! Isolation of two namespaces on one hub: user names and status do not leak between them.
 
 use serde_json::{Value, json};
 
@@ -87,7 +87,7 @@ fn a_site_sees_only_its_namespace_in_the_status_of_a_hub() {
     assert_eq!(drift, 1, "{own}");
 }
 
-/// Returns the access token in the settings for k3s.
+/// Extracts the access token from the output of `registry settings k3s`.
 fn password_of(settings: &Outcome) -> String {
     let (_, rest) = settings.stdout.split_once("password: \"").unwrap();
     rest.split_once('"').unwrap().0.to_owned()

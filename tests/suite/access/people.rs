@@ -1,10 +1,10 @@
-//! Access of people and programs: the list, a lowered role, and revocation.
+//! Access of users and service accounts: listing it, lowering a role, and revocation.
 
 use std::process::Command;
 
 use crate::rig::{Fleet, Outcome, driftless, until};
 
-/// A person with a kubeconfig.
+/// A user with their own kubeconfig.
 struct Person<'a> {
     fleet: &'a Fleet,
     kubeconfig: String,
@@ -51,7 +51,7 @@ fn access_is_listed_and_ends_everywhere_for_certificates_and_tokens() {
         assert!(row["user"] == "mia" && row["roles"] == serde_json::json!(["viewer"]), "{row}");
         assert!(row["used"].is_u64() && row["state"] == "Usable" && row["hub"] == hub, "{row}");
     }
-    // The site is cut off, and the other hub then revokes the access.
+    // Partition the site, then revoke the access at the other hub.
     fleet.cut("store-01");
     fleet.cli("hub-us", &["access", "revoke", "mia"]).ok();
     until("connected hubs refuse both", || {
@@ -70,7 +70,7 @@ fn access_is_listed_and_ends_everywhere_for_certificates_and_tokens() {
         listed.lines().filter(|line| line.starts_with("mia ")).all(|line| line.ends_with("Revoked")),
         "{listed}"
     );
-    // Credentials made after the revocation are valid.
+    // Credentials issued after the revocation are valid.
     Person::with(&fleet, "hub-us", "mia", "viewer").at("hub-eu", &["auth", "whoami"]).ok();
     assert!(takes(&token(&["--at", "hubs"]), "hub-us"));
 }
@@ -82,7 +82,7 @@ fn a_lowered_role_ends_the_old_certificate_at_every_node_and_no_other() {
     let ann = Person::with(&fleet, "hub-eu", "ann", "operator");
     let viewer = Person::with(&fleet, "hub-eu", "mia", "viewer@acme");
     let goes = |person: &Person<'_>, node: &str| person.at(node, &["auth", "whoami"]).code == 0;
-    // Certificates have times in whole seconds, so the first may appear as old as the second.
+    // Certificate times have one-second resolution, so the first may appear as recent as the second.
     let mut after = None;
     until("a certificate that says less ends the earlier one", || {
         after = Some(Person::with(&fleet, "hub-us", "mia", "viewer"));
@@ -112,7 +112,7 @@ fn an_admins_token_can_be_kept_to_hubs() {
     assert_eq!(asks(&at_hubs.stdout, "hub-eu").0, 200);
     let (status, answer) = asks(&at_hubs.stdout, "store-01");
     assert!(status == 401 && answer.contains("counts at hubs only"), "{answer}");
-    // The command line itself does not send the token to an edge.
+    // The CLI itself refuses to send the token to an edge.
     let kubeconfig = fleet.cli("store-01", &["kubeconfig", "--token", at_hubs.stdout.trim()]).ok().stdout;
     let mut whoami = Command::new(driftless());
     whoami.args(["--kubeconfig", &fleet.file("boss.kubeconfig", &kubeconfig), "auth", "whoami"]);
@@ -134,7 +134,7 @@ fn an_administrator_of_a_namespace_makes_and_ends_tokens_that_reach_no_further()
     ] {
         create(further).refused(1, &["does not let it administer"]);
     }
-    // The administrator also cannot use the name of a person who is known beyond the namespace.
+    // Nor can the administrator use the name of a user who has roles outside the namespace.
     Person::with(&fleet, "hub-eu", "chief", "operator").at("hub-eu", &["auth", "whoami"]).ok();
     for taken in ["chief", "admin"] {
         create(&["--user", taken, "--role", "viewer@acme"]).refused(1, &["choose another name"]);

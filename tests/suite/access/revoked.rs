@@ -1,5 +1,5 @@
-//! Revoked and replaced credentials at hubs, at their own site and at another site, compared with the table in
-//! `docs/ACCESS.md`.
+//! Checks where revoked and replaced credentials are accepted (at hubs, at their own site and at another site) against
+//! the table in `docs/ACCESS.md`.
 
 use std::process::{Child, Command, Stdio};
 
@@ -10,12 +10,12 @@ use serde_json::Value;
 
 use crate::rig::{Fleet, Node, PROFILE, failed_start, until};
 
-/// The edge of a site that no revocation concerns.
+/// The edge of a site that is unaffected by any revocation.
 const BYSTANDER: &str = "kiosk";
-/// A request to the API and one to the registry.
+/// Paths used to test a credential: one in the API and one in the registry.
 const PROBES: [&str; 2] = ["/apis/driftless.dev/v1/namespaces/default/profiles", "/v2/"];
 
-/// A credential of a row of the page, and a valid node of its site.
+/// A credential under test, with its row in `docs/ACCESS.md` and a valid node of its own site.
 struct Credential {
     row: &'static str,
     config: ClientConfig,
@@ -65,7 +65,7 @@ fn revoked_credentials_are_refused_at_hubs_at_their_site_and_at_other_sites() {
             });
         }
     }
-    // Every node has heard of every revocation by now, and none may have ended a valid credential.
+    // All revocations have now reached every node, and none may have invalidated a valid credential.
     for credential in &credentials {
         let is_valid = expected(credential.row) == [true; 3];
         for node in nodes(credential).into_iter().flatten() {
@@ -163,7 +163,7 @@ fn own_credentials(fleet: &Fleet, node: &str) -> [ClientConfig; 2] {
     ]
 }
 
-/// Returns whether the page says that hubs, the own site and other sites accept the credentials of a row.
+/// Returns whether, according to a row of `docs/ACCESS.md`, hubs, the own site and other sites accept a credential.
 fn expected(row: &str) -> [bool; 3] {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/ACCESS.md")).unwrap();
     let cells = page.lines().find_map(|line| line.strip_prefix(&format!("| {row} | ")));
@@ -207,7 +207,7 @@ fn statuses(
     })
 }
 
-/// Starts a watch at the bystander with an edge's `admin.kubeconfig`, and waits for the head of its answer.
+/// Starts a watch at the bystander with an edge's `admin.kubeconfig`, and waits for the response headers.
 fn start_watch(fleet: &Fleet, node: &str) -> Child {
     let head = fleet.path("watch.head");
     let mut curl = Command::new("curl");

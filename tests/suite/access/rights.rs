@@ -1,7 +1,7 @@
-//! Every route, kind and role at a hub and an edge, compared with `docs/ACCESS.md`.
+//! Checks the authorisation of every route, kind and role at a hub and an edge against `docs/ACCESS.md`.
 //!
-//! The tables of that page are the expectation. The test computes the roles that each person holds with its own
-//! rules.
+//! That document's tables are the expected results. The test derives each user's effective roles independently of the
+//! product's code.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,12 +17,12 @@ const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 const ROLES: [&str; 7] =
     ["viewer", "operator", "admin", "viewer@acme", "operator@acme", "admin@acme", "admin@umbrella"];
 
-/// A person, and the node that answers.
+/// A user, and the node to which they send requests.
 struct Person {
     title: String,
     /// The roles that are valid at this node.
     roles: Vec<String>,
-    /// Whether the person belongs to a site other than this node's.
+    /// Whether the user belongs to a site other than this node's.
     is_away: bool,
     client: Client,
     node: &'static str,
@@ -44,7 +44,7 @@ impl Person {
         Self { title: title.to_owned(), roles, is_away, client, node }
     }
 
-    /// Returns whether the person's roles include the required one, in a namespace or in the whole fleet.
+    /// Returns whether the user's roles include the required one, in a namespace or fleet-wide.
     fn holds(&self, taken: &str, namespace: Option<&str>) -> bool {
         let level = |role: &str| ["viewer", "operator", "admin"].iter().position(|name| *name == role);
         self.roles.iter().any(|role| match role.split_once('@') {
@@ -53,7 +53,7 @@ impl Person {
         })
     }
 
-    /// Returns whether the node permits a request, regardless of its result.
+    /// Returns whether the node authorises a request, whether or not it then succeeds.
     async fn may(&self, method: &str, path: &str, body: Option<&Value>) -> bool {
         let none = Value::Null;
         let ask = match method {
@@ -129,7 +129,7 @@ fn check(person: &Person, routes: &[Route], events: &[String; 2]) -> Vec<String>
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut wrong = vec![];
-        // Only edges run a configuration.
+        // Only edges have an active configuration.
         let is_of_edges = |route: &Route| ["/v1/config", "/v1/cluster"].contains(&&*route.path);
         for route in routes.iter().filter(|route| !is_of_edges(route) || person.node != "hub-eu") {
             let Example { path, body, namespace } = example(route, person.node, event);
@@ -156,7 +156,7 @@ fn check(person: &Person, routes: &[Route], events: &[String; 2]) -> Vec<String>
     })
 }
 
-/// Compares the expected right for a verb on a kind with the answer of `can-i`.
+/// Compares the documented permission for a verb on a kind with the result of `can-i`.
 async fn check_kind(person: &Person, plural: &str, verb: &str) -> Option<String> {
     let served = SERVED.iter().find(|served| served.plural == plural).unwrap();
     let at_edge = person.node == "store-01";
@@ -170,7 +170,7 @@ async fn check_kind(person: &Person, plural: &str, verb: &str) -> Option<String>
     let namespace = served.namespaced().then_some("acme");
     let is_read = matches!(verb, "list" | "get");
     let expected = if is_read {
-        // Sites do not hold quotas. A list leaves out what the person may not read.
+        // Sites do not replicate quotas. A list omits what the user may not read.
         let is_hidden = person.is_away && plural == "contentquotas" && verb == "get";
         person.holds("viewer", namespace) && !is_hidden
     } else {
@@ -240,7 +240,7 @@ fn the_page_shows_every_route_and_every_kind() {
     SERVED.iter().for_each(|served| assert!(!written_at(served.kind.name()).is_empty(), "{}", served.plural));
 }
 
-/// A row of the page.
+/// A row of the route table in `docs/ACCESS.md`.
 struct Route {
     method: String,
     path: String,
@@ -267,7 +267,7 @@ fn routes() -> Vec<Route> {
     rows.collect()
 }
 
-/// Returns the place where the page says that a kind is written.
+/// Returns where `docs/ACCESS.md` says that a kind is written.
 fn written_at(kind: &str) -> String {
     let page = page();
     let (_, table) = page.split_once("| kind | written at |").unwrap();
@@ -280,8 +280,8 @@ fn written_at(kind: &str) -> String {
     row.split(" | ").nth(1).unwrap().trim_end_matches(" |").to_owned()
 }
 
-/// A request for a route, with the namespace of its target. Requests that would change something are malformed, or
-/// name a missing target.
+/// A sample request for a route, with its target's namespace. Mutating requests are malformed or name a missing target,
+/// so that they change nothing.
 struct Example {
     path: String,
     body: Option<Value>,
@@ -345,7 +345,7 @@ fn example(route: &Route, node: &str, event: &str) -> Example {
         }
         "/v1/changes" => "?wait=0s".to_owned(),
         path if path.starts_with("/v1/revert") => "?dryRun=All".to_owned(),
-        // A collection has no target that could be missing.
+        // A collection cannot be missing, so use a dry run.
         _ if route.method == "DELETE" && route.path.ends_with("{plural}") => "?dryRun=All".to_owned(),
         _ => String::new(),
     };

@@ -1,4 +1,4 @@
-//! People and programs with their own credentials, and the limits of their roles.
+//! Users and service accounts with their own credentials, and the limits of their roles.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ metadata: {name: store-base, namespace: acme}
 spec: {priority: 100, selector: {matchLabels: {class: store}}, values: {pos: {replicas: 2}}}
 ";
 
-/// A person with a kubeconfig that the hub made.
+/// A user with a kubeconfig issued by the hub.
 struct Person<'a> {
     fleet: &'a Fleet,
     kubeconfig: String,

@@ -1,8 +1,7 @@
 //! Unauthenticated and misbehaving clients at a real hub.
 //!
-//! Each row is one attack, at the API or on QUIC. In every row, the hub keeps running and its memory stays within a
-//! bound. An honest client then gets its answer. Rows that hold connections send honest requests while they hold
-//! them.
+//! Each table row is one attack, on the API or on QUIC. After each, the hub must still be running, within a memory
+//! bound, and serving an honest client. Attacks that keep connections open also send honest requests meanwhile.
 
 mod http;
 mod quic;
@@ -17,9 +16,9 @@ use tokio::time::timeout;
 
 use crate::rig::{Fleet, failed_start};
 
-/// Most memory that a row may add to the hub.
+/// Maximum memory by which one attack may grow the hub.
 const MEMORY_KIB_MAX: u64 = 64 << 10;
-/// Longest wait of an honest client during an attack.
+/// Maximum time that an honest client may wait during an attack.
 const HONEST_MAX: Duration = Duration::from_secs(10);
 
 /// The hub under attack, and the credentials that the attacks use.
@@ -139,7 +138,7 @@ impl Target {
         Self { fleet, runtime, api, quic, edge, foreign }
     }
 
-    /// Runs an attack for a bounded time.
+    /// Runs an attack with a timeout.
     fn attack<T>(&self, attack: impl Future<Output = T>) -> T {
         let bounded = async { timeout(crate::rig::DEADLINE, attack).await };
         self.runtime.block_on(bounded).expect("an attack has an end")

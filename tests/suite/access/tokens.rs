@@ -1,4 +1,4 @@
-//! Programs that call the API with an access token: a script with curl, a CI job with kubectl, and Prometheus.
+//! Service accounts that call the API with an access token: a script with curl, a CI job with kubectl, and Prometheus.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -33,13 +33,13 @@ fn a_token_works_at_every_node_within_its_roles_until_its_revocation() {
     assert_eq!(status, 403, "{answer}");
     assert_eq!(fleet.curl_with(&token, "hub-us", "GET", "/v1/tokens", "").0, 403);
 
-    // Prometheus sends this request.
+    // The request that Prometheus sends.
     let (status, metrics) = fleet.curl_with(&token, "store-01", "GET", "/metrics", "");
     assert!(status == 200 && metrics.contains("driftless_ready 1"), "{metrics}");
 
     let listed = fleet.cli("hub-eu", &["token", "list"]).ok().stdout;
     assert!(listed.contains("viewer,operator@acme") && listed.contains("user/ci"), "{listed}");
-    // The other hub did not mint the token, so it needs the token itself to revoke it.
+    // The other hub did not issue the token, so it needs the token itself to revoke it.
     let id = fleet.json("hub-eu", &["token", "list"])["tokens"][0]["id"].as_str().unwrap().to_owned();
     fleet.cli("hub-us", &["token", "revoke", &id]).refused(1, &["minted no token"]);
     let file = fleet.file("ci.token", &token);
@@ -135,7 +135,7 @@ fn credentials_of_a_revoked_hub_open_nothing_and_its_sites_go_on() {
     as_eve().refused(1, &["certificate"]);
     let (status, answer) = fleet.curl_with(&token, "hub-eu", "GET", "/v1/whoami", "");
     assert!(status == 401 && answer.contains("revoked"), "{answer}");
-    // The site's certificate is from that hub, too. The site keeps its access, because it is enrolled.
+    // The site's certificate was also issued by that hub, but the site keeps its access because it is enrolled.
     fleet.node("store-01").stop();
     fleet.node("store-01").restart();
     fleet.apply("hub-eu", crate::rig::PROFILE).ok();
@@ -185,7 +185,7 @@ fn a_caller_of_a_site_reads_nothing_of_another_at_a_hub() {
     assert!(audit.contains("store-01.till-1") && !audit.contains("store-02.till-1"), "{audit}");
 }
 
-/// A hub can issue credentials with any name and role. Its word must therefore not replace the authority's signature.
+/// A hub can issue credentials with any name and role, so those must not be a substitute for the authority's signature.
 #[test]
 fn the_authority_signs_for_people_for_whom_its_own_hub_vouches_and_for_no_others() {
     let fleet = Fleet::of_two_regions();
@@ -213,7 +213,7 @@ fn the_authority_signs_for_people_for_whom_its_own_hub_vouches_and_for_no_others
     Outcome::of_command(&mut mia, "").ok();
 }
 
-/// A user name proves nothing, and a key does.
+/// A user name proves nothing; only possession of a key does.
 #[test]
 fn an_admin_who_is_called_admin_gets_no_secret_keys() {
     if !crate::rig::has_curl() {
@@ -276,7 +276,7 @@ fn a_hub_is_reached_by_its_advertised_name_also_when_that_is_set_later() {
     assert!(whoami.stdout.contains("user/mia"), "{whoami:?}");
 }
 
-/// Returns an access token, minted at a hub.
+/// Returns a new access token issued by a hub.
 fn access(fleet: &Fleet, hub: &str, arguments: &[&str]) -> String {
     fleet.cli(hub, &[&["token", "create"], arguments].concat()).ok().stdout.trim().to_owned()
 }

@@ -1,4 +1,4 @@
-//! What one cluster gets, and what it keeps.
+//! Applying, pruning and field ownership in a single cluster.
 
 use driftless_core::testing::skipped;
 
@@ -32,7 +32,7 @@ fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
         members(&cluster),
         ["ConfigMap/till", "Deployment/till", "Namespace/pos", "NetworkPolicy/only-from-pos", "Service/till"]
     );
-    // kubectl takes the parent for an ApplySet, and leaves it to its own tool.
+    // kubectl recognises the parent as an ApplySet that belongs to another tool, and refuses to touch it.
     let mut prune = Command::new("kubectl");
     prune.env("KUBECTL_APPLYSET", "true").arg("--kubeconfig").arg(cluster.kubeconfig());
     prune.args("-n driftless-system apply --prune --applyset driftless -f -".split(' '));
@@ -51,7 +51,7 @@ fn the_sample_store_runs_and_explains_itself_and_its_app_leaves_again() {
     let open = "override set store-17.open --object networking.k8s.io/NetworkPolicy/pos/all spec.podSelector={} --permanent --reason r";
     run(&fleet, open).refused(1, &["baseline"]);
 
-    // A person opens the policy, and Driftless closes it again.
+    // A user loosens the network policy, and Driftless reverts the drift.
     cluster.kubectl(r#"-n pos patch networkpolicy/only-from-pos --type merge -p {"spec":{"podSelector":{"matchLabels":{"no":"pod"}}}}"#).ok();
     until("the policy is restored", || {
         cluster.get("-n pos networkpolicy/only-from-pos")["spec"]["podSelector"] == json!({})

@@ -1,4 +1,4 @@
-//! Clusters that are away or lose their data, crashes, and sites with several nodes.
+//! Clusters that are unreachable or lose their data, applier crashes, and sites with several nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -43,7 +43,7 @@ fn a_cluster_that_is_away_holds_back_no_file_and_a_cut_off_site_gets_a_lost_one_
     let file = fleet.rendered(SITE).join("config.json");
     until("the edge has the file", || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("late")));
     until_status(&fleet, HUB, |status| condition(status, "Healthy")["reason"] == "ClusterFailed");
-    // The site does not even resolve when it loses its hub, its cluster's data and its processes.
+    // The site's configuration does not even resolve when it loses its hub, its cluster's data and its processes.
     profile(&fleet, "till=none", json!({}));
     until_status(&fleet, SITE, |status| condition(status, "Resolved")["status"] == "False");
     fleet.node(HUB).kill();
@@ -98,7 +98,7 @@ fn one_node_applies_at_a_time_and_a_spare_that_knows_less_removes_nothing() {
     assert_eq!(members(&cluster), ["ConfigMap/new", "Namespace/pos"]);
 }
 
-/// Each process ends with its first write beyond the Lease, before it has the answer.
+/// Each applier crashes at its first write other than to the Lease, before it sees the response.
 #[test]
 #[ignore = "second tier: needs Kubernetes"]
 fn with_a_crash_at_every_write_each_goal_is_reached() {
@@ -144,7 +144,7 @@ fn with_a_crash_at_every_write_each_goal_is_reached() {
     assert!(hooks == 3 && crashes > 20, "{hooks} runs of the hook, {crashes} crashes");
 }
 
-/// Runs an applier until it has written once, or until all its apps are ready. Returns whether it has written.
+/// Runs an applier until its first write, or until all its apps are ready. Returns whether it wrote.
 async fn until_first_write(cluster: &Kubernetes, goal: &Value, content: Arc<Manifests>) -> bool {
     let client = kubernetes::Client::new(Some(cluster.kubeconfig_of_applier()));
     let dying = Arc::new(Dying { client, writes: AtomicUsize::new(0), has_died: Notify::new() });

@@ -1,4 +1,4 @@
-//! Many sites: changes, failures and rollouts, as the hub sees them.
+//! Changes, failures and rollouts across many sites, as seen from the hub.
 
 use driftless::cli::client::{Ask, Client};
 use driftless::identity::read_kubeconfig;
@@ -6,7 +6,7 @@ use driftless::identity::read_kubeconfig;
 use super::*;
 use crate::rig::time_until;
 
-/// `DRIFTLESS_CLUSTERS` gives the first sites real clusters. The others have a modelled applier.
+/// `DRIFTLESS_CLUSTERS` sets how many sites get real clusters. The others have a simulated applier.
 #[test]
 fn a_change_reaches_ready_pods_a_broken_app_is_named_and_a_bad_release_is_taken_back() {
     let number = |name: &str, usual: usize| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
@@ -100,7 +100,7 @@ fn the_command_says_what_it_lacks() {
     run(&fleet, "annotate profile/base driftless.dev/adopt=true").refused(1, &["name apps or objects"]);
 }
 
-/// Stands in for `driftless cluster` at one edge. Each app is ready at once, except in the version `bad`.
+/// Simulates `driftless cluster` at one edge. Each app is ready immediately, except at version `bad`.
 async fn model(edge: Client) {
     let (mut report, mut etag) = (json!({}), String::new());
     while edge.json(Ask::send(hyper::Method::PUT, "/v1/cluster", &report)).await.is_ok() {

@@ -1,4 +1,4 @@
-//! Images and charts, from files and from a real registry. skopeo and helm write what the command reads.
+//! Images and charts from files and from a real registry. The inputs are produced by skopeo and helm.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
@@ -9,7 +9,7 @@ use super::layout::{Layout, begin_layout, has, pod, skopeo};
 use super::*;
 use crate::rig::{driftless, without_settings};
 
-/// The user `mia` with the password `secret`, hashed with bcrypt and in base64.
+/// Login of the user `mia` with the password `secret`, as a bcrypt hash and in base64.
 const LOGIN: (&str, &str) =
     ("mia:$2b$04$SavWQInBT.10R6X57Ge8Ne19h02vrskkJ7AdKxQA2ifWdhBOGVJr6", "bWlhOnNlY3JldA==");
 
@@ -51,7 +51,7 @@ fn a_site_gets_the_platforms_of_its_machines_and_a_tag_keeps_its_image() {
     fleet.apply("store-01", &machine.to_string()).ok();
     until("the site has the new machine's layer", || at_site() == [true, true]);
 
-    // The hub has the image, so the command asks no registry.
+    // The hub already has the image, so the command contacts no registry.
     assert!(push(&manifest, 2).ok().stdout.contains("0 B sent"));
     assert_eq!(listed(&fleet, HUB, "till.2", "artifacts")[1]["digest"], json!(image.index));
     let other = Layout::write(&fleet.path("second"), name, 2);
@@ -83,7 +83,7 @@ fn archives_of_both_kinds_give_their_images() {
         let again = run(&fleet, HUB, &format!("catalog push {file}.gz --app till --version {version}")).ok();
         assert!(again.stdout.contains("unchanged") && again.stdout.contains("0 B sent"), "{again:?}");
 
-        // skopeo judges what the hub gives back.
+        // skopeo validates what the hub serves.
         let release = fleet.json(HUB, &["catalog", "list", &format!("till.{version}")]);
         assert_eq!(release["artifacts"][0]["url"], name);
         let back = fleet.path(&format!("back-{kind}"));
@@ -140,7 +140,7 @@ fn a_registry_with_a_login_gives_images_signatures_and_charts() {
     };
     assert_eq!(covers(1), [true, true, false]);
 
-    // The hub has all blobs from the release. The mirror keeps them under the upstream's name.
+    // The hub already has all blobs from the release. The mirror stores them under the upstream's name.
     let mirror = |logins: &str| {
         run(
             &fleet,
@@ -183,7 +183,7 @@ fn a_registry_with_a_login_gives_images_signatures_and_charts() {
     }
 }
 
-/// The reference registry on a free port, with one user.
+/// A `docker-registry` process on a free port, with one user.
 struct Registry {
     child: Child,
     address: String,

@@ -1,4 +1,4 @@
-//! Images for the tests, and the programs that carry them.
+//! Test images in OCI layouts, and helpers for the tools that copy them.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use driftless_core::testing::skipped;
 
 use super::*;
 
-/// An image for this machine and for riscv64, in an OCI layout.
+/// A multi-platform image, for this machine and riscv64, in an OCI layout.
 pub(super) struct Layout {
     pub(super) dir: PathBuf,
     pub(super) index: Digest,

@@ -1,4 +1,4 @@
-//! Hubs and edges as container registries. The specification's own tests and real clients judge them.
+//! Hubs and edges as container registries, tested with the OCI conformance suite and real clients.
 
 mod clients;
 mod machine;
@@ -21,7 +21,7 @@ fn a_hub_passes_the_tests_of_the_specification() {
         return;
     }
     let fleet = Fleet::new();
-    // The next version of the specification asks for all that the present one leaves open.
+    // The development version of the specification requires everything that the current one leaves optional.
     conformance(&fleet, HUB, &token(&fleet, "operator@default"), &[("OCI_VERSION", "dev")]);
 }
 
@@ -96,7 +96,7 @@ fn roles_hold_within_their_namespace() {
     for (method, path) in [("DELETE", tag), ("PUT", tag), ("POST", "/v2/default/till/blobs/uploads/")] {
         assert_eq!([&viewer, &stranger].map(|token| status(token, method, path)), [403, 403], "{method}");
     }
-    // A digest gives no way into another namespace.
+    // Knowing a digest gives no access to another namespace's blob.
     assert_eq!(
         status(&stranger, "POST", &format!("/v2/other/till/blobs/uploads/?mount={blob}&from=default/till")),
         202
@@ -127,7 +127,7 @@ fn hubs_copy_pushes_and_deletions_and_keep_them_through_kills() {
         get(&fleet, OTHER, &format!("blobs/{first}")) == (200, "one".to_owned())
     });
 
-    // Each hub writes while the other one is away.
+    // Each hub is written to while the other is down.
     fleet.node(OTHER).kill();
     let second = put_image(&fleet, HUB, &token, "2", "two");
     fleet.node(HUB).kill();
@@ -152,7 +152,7 @@ fn the_certificate_of_an_edge_follows_the_addresses_of_its_site() {
     let annotate = |fleet: &Fleet, addresses: &str| {
         run(fleet, HUB, &format!("annotate site/{SITE} driftless.dev/addresses={addresses} --overwrite"))
     };
-    // curl dials loopback, and checks the certificate for the address.
+    // curl connects to loopback, but verifies the certificate against `address`.
     let serves = |fleet: &Fleet, address: &str| {
         let mut curl = Command::new("curl");
         curl.args([
@@ -186,7 +186,7 @@ fn the_certificate_of_an_edge_follows_the_addresses_of_its_site() {
     run(&fleet, SITE, "get sites").ok();
 }
 
-/// Returns a fleet whose site runs an image, the image, and the token of a viewer that the edge knows.
+/// Returns a fleet whose site runs an image, that image, and a viewer token that the edge accepts.
 fn site_with_image(name: &str) -> (Fleet, Layout, String) {
     let mut fleet = Fleet::new();
     fleet.edge(HUB, SITE);
@@ -210,7 +210,7 @@ fn address_of(fleet: &Fleet, node: &str) -> String {
     fleet.url(node).trim_start_matches("https://").to_owned()
 }
 
-/// Sends a request with a token as the password.
+/// Sends a registry request, with the token as the Basic authentication password.
 fn ask(fleet: &Fleet, node: &str, token: &str, method: &str, path: &str, body: &str) -> (u16, String) {
     let credentials = ["--user".to_owned(), format!("any:{token}")];
     fleet.curl_as(&credentials, node, method, path, body).expect("these tests need curl")
@@ -231,7 +231,8 @@ fn put_image(fleet: &Fleet, hub: &str, token: &str, tag: &str, blob: &str) -> Di
     digest
 }
 
-/// The program takes no options: any call runs its tests against a default address.
+/// Returns whether `conformance` is on the PATH. It is not run to find out, because any invocation tests a default
+/// address.
 fn has_conformance() -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there = std::env::split_paths(&path).any(|dir| dir.join("conformance").is_file());
@@ -241,7 +242,7 @@ fn has_conformance() -> bool {
     is_there && has(&["curl"])
 }
 
-/// Runs the tests of the distribution specification against a node.
+/// Runs the OCI distribution conformance suite against a node.
 fn conformance(fleet: &Fleet, node: &str, token: &str, settings: &[(&str, &str)]) {
     let mut command = Command::new("conformance");
     command.current_dir(fleet.path("")).env("SSL_CERT_FILE", fleet.path(HUB).join("identity/root.pem"));
@@ -250,7 +251,8 @@ fn conformance(fleet: &Fleet, node: &str, token: &str, settings: &[(&str, &str)]
         .env("OCI_USERNAME", "any")
         .env("OCI_PASSWORD", token);
     command.envs([("OCI_REPO1", "default/one"), ("OCI_REPO2", "default/two")]).envs(settings.iter().copied());
-    // Without pushes the program crashes after its summary, while it writes its files. So the summary decides.
+    // Without pushes, the suite crashes while writing its reports after the summary, so check the summary instead of
+    // the exit code.
     let report = Outcome::of_command(&mut command, "").stdout;
     let (_, summary) = report.rsplit_once("OCI Conformance Result: ").unwrap_or_else(|| panic!("{report}"));
     eprintln!("{summary}");

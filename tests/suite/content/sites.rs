@@ -1,4 +1,4 @@
-//! Content on its way to the sites, and what stays there.
+//! Delivery of content to sites, and its retention there.
 
 use super::*;
 
@@ -8,7 +8,7 @@ const SITE: &str = "store-01";
 fn without_a_hub_an_edge_serves_a_new_machine_and_takes_up_what_it_fetched_ahead() {
     let mut fleet = Fleet::new();
     let gate = fleet.path("may-change");
-    // The command stands for a window that opens later.
+    // The hook simulates a maintenance window that opens later.
     let hook =
         format!("grep -q 'version\": \"1\"' $DRIFTLESS_CONFIG_DIR/config.json || test -e {}", gate.display());
     fleet.edge_told(HUB, SITE, &["--on-change", &hook]);
@@ -100,7 +100,7 @@ fn a_replaced_version_waits_for_its_content_a_hold_and_a_rollout() {
     let config = std::fs::read_to_string(fleet.rendered(SITE).join("config.json")).unwrap();
     assert!(config.contains(&first.to_string()) && fetched(&fleet, SITE, first) == Some(first), "{config}");
 
-    // A further artifact leaves spec.digest, and so the configuration, as it is.
+    // An additional artifact changes neither spec.digest nor, therefore, the configuration.
     run(&fleet, HUB, r#"patch site/store-01 -p {"spec":{"hold":{"reason":"stocktaking"}}}"#).ok();
     fleet.shows(SITE, "site/store-01", ".spec.hold.reason", "stocktaking");
     replace(1, &[10_000, 500]).ok();
@@ -151,7 +151,7 @@ fn a_rollout_needs_two_copies_and_its_next_wave_fetches_ahead() {
 
     fleet.node("hub-us").restart();
     until("both hubs hold it", || listed(&fleet, HUB, "till.1", "hubs") == json!(["hub-eu", "hub-us"]));
-    // A client that knows nothing of the status leaves it.
+    // A client that is unaware of the status must not clear it.
     let mut release = fleet.json(HUB, &["get", "release/till.1"]);
     release["status"].take();
     release["spec"]["deprecated"] = json!(true);
@@ -263,7 +263,7 @@ fn a_digest_opens_nothing_of_another_namespace() {
     run(&fleet, HUB, &format!("catalog fetch {digest} -o - -n acme"))
         .refused(1, &["no release of namespace acme"]);
 
-    // The content can come after its release.
+    // The content may be pushed after its release.
     let push = |file: &str| {
         run(
             &fleet,

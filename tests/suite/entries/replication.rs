@@ -59,7 +59,7 @@ fn an_edge_without_a_hub_serves_entries_only_once_it_has_had_them_and_resumes_af
     let written = till.ok(&format!("PUT {ENTRIES}/shop/prices/tea?waitForPeer=50ms"), Some(json!(249)));
     assert_eq!(written, json!({"replicated": false}));
 
-    // No program asks the edge after this restart.
+    // No client contacts the edge after this restart.
     fleet.node("store-01").kill();
     fleet.node("hub-eu").restart();
     fleet.node("store-01").restart();

@@ -1,4 +1,4 @@
-//! Imports files of the project's own into a real hub, and imports them again after they changed.
+//! Imports hand-written files into a real hub, and imports them again after changing them.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -37,7 +37,7 @@ fn an_import_grows_the_catalog_and_only_decisions_move_the_sites() {
     assert_eq!(stable(), "2.0.0");
     import(&all[..3], &["--max-sites", "12"]).ok();
     assert_eq!(stable(), "2.1.0");
-    // A rollback holds until a newer version appears. A yanked one does not count.
+    // A rollback stays in effect until a newer version appears. A yanked version does not count.
     fleet.cli(HUB, &["patch", "app/till", "-p", "{spec: {channels: {stable: 2.0.0}}}", "--yes"]).ok();
     import(&all[..3], &["--yes"]).ok();
     assert_eq!(stable(), "2.0.0");
@@ -57,7 +57,7 @@ fn charts_are_fetched_from_where_helm_fetches_them_and_may_move() {
     let entry = |(at, url): (usize, &&str)| json!({"apiVersion": "v2", "name": "till", "version": format!("1.0.{at}"), "urls": [url.replace("HOST", &host)]});
     let mut index = json!({"apiVersion": "v1", "entries": {"till": urls.iter().enumerate().map(entry).collect::<Vec<_>>()}});
     let served = index.to_string();
-    // Each chart is the first bytes of gzip, and the path at which it was asked for.
+    // Each chart's content is the gzip magic number followed by the requested path.
     std::thread::spawn(move || {
         for mut client in listener.incoming().map(Result::unwrap) {
             let head: Vec<String> = BufReader::new(&client)
@@ -87,7 +87,7 @@ fn charts_are_fetched_from_where_helm_fetches_them_and_may_move() {
     import(&index, &repository, &["--fetch"]).ok();
     let release = |at: usize| fleet.json(HUB, &["get", &format!("release/till.1.0.{at}")])["spec"].take();
     assert_eq!(release(1)["digest"], Digest::of(b"\x1f\x8b/charts/b.tgz?token=t").to_string());
-    // A later index corrects the URL and adds fields, and cannot change the content.
+    // A later index may correct the URL and add fields, but cannot change the content.
     let first = &mut index["entries"]["till"][0];
     (first["appVersion"], first["kubeVersion"], first["type"]) =
         (json!("7.10"), json!(">=1.28"), json!("library"));
@@ -147,7 +147,7 @@ fn a_second_import_of_hiera_removes_what_the_tree_lost_and_keeps_what_people_add
     assert_eq!(values().as_object().unwrap().len(), 5_004);
     assert!(!import(&[]).ok().stdout.contains("configured"));
     fleet.cli(HUB, &["patch", "profile/hiera-common", "-p", "{spec: {values: {added: 1}}}"]).ok();
-    // A damaged file changes nothing for its node.
+    // A malformed file leaves its node unchanged.
     fleet.file("data/web-1.yaml", "own: [\n");
     import(&["--prune"]).refused(1, &["web-1.yaml", "left as they are"]);
     assert_eq!(values()["own"], 1);

@@ -1,5 +1,5 @@
-//! Imports real files of other systems into a real hub with `driftless import`. The tests are skipped without the
-//! data.
+//! Imports real files from other systems into a real hub with `driftless import`. The tests are skipped if the data is
+//! missing.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use serde_json::Value;
 
 use crate::rig::Fleet;
 
-/// Stores that the test imports from the table. The whole table takes minutes without optimisation.
+/// Number of retail stores imported from the table. The whole table takes minutes in a debug build.
 const STORES: usize = 2_000;
 
 #[test]
 fn a_helm_repository_becomes_a_catalog() {
     let Some(data) = shared_data() else { return };
     let index = unpacked(&data, "catalog/sealed-secrets-index.yaml.zst");
-    // The count does not use the importer. Each release of the one chart has exactly one such line.
+    // Count independently of the importer: each release of the single chart has exactly one such line.
     let releases = index.lines().filter(|line| line.trim_start().starts_with("digest:")).count();
     assert!(releases > 50, "{releases}");
     let fleet = Fleet::new();

@@ -1,6 +1,6 @@
-//! Imports layered configuration, and compares each site's resolved values with those that the other system gives.
+//! Imports layered configuration, and compares each site's resolved values with those of the original system.
 //!
-//! For Hiera the judge is Puppet itself. Tests are skipped without it, or without the real data.
+//! For Hiera, the oracle is Puppet itself. Tests are skipped if it or the real data is missing.
 
 mod random;
 
@@ -27,7 +27,7 @@ fn every_key_of_every_node_of_a_real_repository_is_what_puppet_gives() {
     // The repository lacks two private levels, and the table lacks some nodes and facts.
     assert_eq!((count("--data"), count("the table has no node")), (2, 25));
     assert_eq!(count("as empty") + 27, report.problems.len(), "{:#?}", report.problems);
-    // Puppet gets the one level that is there.
+    // Give Puppet only the hierarchy level that exists.
     let text = std::fs::read_to_string(control.path().join("hiera.yaml")).unwrap();
     let public = text.split("  - name: \"private hiera eyaml\"").next().unwrap();
     let hierarchy = control.path().join("public.yaml");
@@ -38,7 +38,7 @@ fn every_key_of_every_node_of_a_real_repository_is_what_puppet_gives() {
     .unwrap();
     let rows = rows(&table);
     assert_eq!(rows.len(), 161);
-    // The table has no facts of the system, because sites report them.
+    // The table has no operating system facts, because sites report those.
     let nodes = rows.iter().zip(["8", "9", "7"].into_iter().cycle()).map(|(row, major)| {
         let (host, domain) = row["fqdn"].split_once('.').unwrap();
         let mut facts = json!(row);
@@ -179,7 +179,7 @@ fn every_group_variable_of_kubespray_is_what_ansible_gives() {
     }
 }
 
-/// The resources of an import.
+/// The resources produced by an import, by kind and name.
 struct Imported(BTreeMap<(String, String), Value>);
 
 impl Imported {
@@ -188,7 +188,7 @@ impl Imported {
         of_kind.map(|((_, name), resource)| (name, resource))
     }
 
-    /// Returns the values of a site that reports these facts.
+    /// Resolves the values of a site that reports these facts.
     fn resolve(&self, site: &str, facts: &[(&str, &str)]) -> Map<String, Value> {
         let resource = &self.0[&("Site".to_owned(), site.to_owned())];
         let labels: BTreeMap<String, String> = match &resource["metadata"]["labels"] {
@@ -228,13 +228,13 @@ fn import(hierarchy: &Path, table: &Path, data: &str) -> (Imported, Report) {
     (Imported(imported), report.unwrap())
 }
 
-/// Returns Puppet's answers for each tree and node: see `puppet.rb`.
+/// Returns Puppet's lookup results for each tree and node; see `puppet.rb`.
 fn puppet(trees: &Value) -> Option<Vec<Vec<Value>>> {
     let answers = ruby(&["-e", include_str!("puppet.rb")], &trees.to_string())?;
     Some(serde_json::from_value(answers).unwrap())
 }
 
-/// Reads files by YAML 1.1, as Ansible does too. The last file with a key decides it.
+/// Merges files parsed as YAML 1.1, as Ansible does. The last file with a key wins.
 fn merged_by_ruby(files: &[std::path::PathBuf]) -> Option<Map<String, Value>> {
     let script = "puts JSON.generate(JSON.parse($stdin.read).map { |file| YAML.load_file(file) || {} }.reduce(:merge))";
     ruby(&["-rjson", "-ryaml", "-e", script], &json!(files).to_string())?.as_object().cloned()
@@ -252,7 +252,7 @@ fn question(tree: &Path, nodes: &[Value]) -> Value {
     json!({"hierarchy": tree.join("hiera.yaml"), "data": tree.join("data"), "nodes": nodes})
 }
 
-/// Describes each key that a site has otherwise than Puppet's answer. A description begins with the key and a space.
+/// Describes each key whose resolved value differs from Puppet's. Each description begins with the key and a space.
 fn differences(resolved: &Map<String, Value>, answer: &Value) -> Vec<String> {
     let expected = answer["values"].as_object().unwrap();
     let keys: BTreeSet<&String> = expected.keys().chain(resolved.keys()).collect();

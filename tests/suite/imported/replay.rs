@@ -12,7 +12,7 @@ use driftless_core::store::MemoryStore;
 use driftless_core::testing::{author, carry, enrolled, key, open, shared_data};
 use driftless_recordings::Trace;
 
-/// Records that arrive together in each of the two orders: small frames, or one large batch.
+/// Number of records delivered together in each of the two orders: small frames, or one large batch.
 const TOGETHER: [usize; 2] = [17, 4_096];
 
 #[test]

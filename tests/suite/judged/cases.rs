@@ -1,17 +1,18 @@
-//! The cases: requests in order, as lines of JSON in `tests/judged/cases/`.
+//! Conformance cases: sequences of requests, stored as JSON lines in `tests/judged/cases/`.
 //!
 //! ```json
 //! {"case": "the title", "steps": [["POST profiles", {"like": "profiles"}], ["GET profiles/a"]]}
 //! ```
-//! A step is `["METHOD PATH", body, media type, headers]`. All but the first may be missing.
 //!
-//! - A path without a leading slash is one of the case's own namespace.
-//! - A body with `like` is the object of that name in `objects.json`, changed by the rest as by a merge patch. A text is
-//!   sent as it stands.
-//! - `{ns}` is the namespace. `{rv2}`, `{uid2}`, `{name2}` and `{continue2}` come from the answer to the second step.
-//! - `["WATCH PATH", step, step]` opens a watch, takes these steps while it is open, and shows its events.
-//! - `each` repeats the case for several words, which take the place of `{each}`. A second word takes that of `{a}`.
-//! - `differs` names the row of the table of intended differences in `docs/API.md`.
+//! A step is `["METHOD PATH", body, media type, headers]`. All but the first element are optional.
+//!
+//! - A path without a leading slash is relative to the case's own namespace.
+//! - A body with `like` is the object of that name in `objects.json`, with the remaining fields applied as a merge
+//!   patch. A string is sent verbatim.
+//! - `{ns}` is the namespace. `{rv2}`, `{uid2}`, `{name2}` and `{continue2}` come from the response to the second step.
+//! - `["WATCH PATH", step, step]` opens a watch, runs these steps while it is open, and yields its events.
+//! - `each` repeats the case for several words, which replace `{each}`. A second word replaces `{a}`.
+//! - `differs` names a row in the table of intended differences in `docs/API.md`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,19 +22,19 @@ use serde_json::{Map, Value, json};
 use super::server::{Answer, Ask, Next, Server};
 use super::shown;
 
-/// Namespaced resources of the API.
+/// Path prefix of the API's namespaced resources.
 const RESOURCES: &str = "/apis/driftless.dev/v1/namespaces";
 
-/// A case: requests in order, in a namespace of their own.
+/// A conformance case: a sequence of requests that run in their own namespace.
 #[derive(Debug, Clone)]
 pub(super) struct Case {
     pub(super) title: String,
-    /// The row of the intended difference.
+    /// Row in `docs/API.md` that documents this case's intended difference from Kubernetes.
     pub(super) differs: Option<String>,
     steps: Vec<Vec<Value>>,
 }
 
-/// Returns the folder of cases and recording.
+/// Returns the directory with the cases and the recording.
 pub(super) fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("judged")
 }
@@ -77,9 +78,9 @@ impl Case {
         self.steps[step][0].as_str().unwrap()
     }
 
-    /// Takes the steps one after the other in a namespace of the case, and returns what each answer shows.
+    /// Runs the steps in order in the case's namespace, and returns each normalised response.
     ///
-    /// A watch waits for the recorded events, and then for others until it is quiet.
+    /// A watch waits for the recorded number of events, and then for any others until it goes quiet.
     pub(super) async fn run(
         &self,
         server: &Server,
@@ -110,11 +111,11 @@ impl Case {
     }
 }
 
-/// One case under way at a server.
+/// State of one case while it runs against a server.
 struct Run<'a> {
     server: &'a Server,
     objects: Value,
-    /// Words for which something else is sent.
+    /// Placeholders such as `{ns}` and `{rv2}`, with their values.
     known: Vec<(String, String)>,
 }
 
@@ -204,7 +205,7 @@ impl Run<'_> {
     }
 }
 
-/// Changes a value as RFC 7396 says.
+/// Applies a JSON merge patch (RFC 7396).
 fn merge_patch(target: &mut Value, patch: &Value) {
     let Some(fields) = patch.as_object() else {
         *target = patch.clone();

@@ -1,4 +1,4 @@
-//! Makes the kinds of Driftless known to a real API server, as custom resources.
+//! Registers Driftless's kinds as custom resources in a real Kubernetes API server.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use super::server::{Ask, Server};
 
 const GROUP: &str = "driftless.dev";
 
-/// Makes the kinds of a hub known to the API server, by the schemas that the hub publishes.
+/// Creates a CustomResourceDefinition for each of a hub's kinds, from the schemas that the hub publishes.
 pub(super) async fn define_kinds(hub: &Server, judge: &Server) {
     let read = async |server: &Server, path: &str| server.answer(&get(path)).await.json();
     until_ready(judge).await;
@@ -39,7 +39,7 @@ pub(super) async fn define_kinds(hub: &Server, judge: &Server) {
     }
 }
 
-/// Makes a namespace, as the API server demands before there is something in it.
+/// Creates a namespace, which the Kubernetes API server requires before objects can be created in it.
 pub(super) async fn make_namespace(judge: &Server, name: &str) {
     let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     let ask = Ask {
@@ -72,7 +72,7 @@ fn definition(kind: &Value, schema: &Value) -> Value {
     let name = kind["kind"].as_str().unwrap();
     let mut schema = schema.clone();
     schema.as_object_mut().unwrap().remove("x-kubernetes-group-version-kind");
-    // The server has rules of its own for metadata, and takes no others.
+    // Kubernetes validates metadata itself, and rejects a custom schema for it.
     schema["properties"]["metadata"] = json!({"type": "object"});
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",

@@ -1,7 +1,7 @@
-//! Informers of Kubernetes clients hold exactly what a list shows, whatever happens to their hub.
+//! The caches of Kubernetes client informers must match a list exactly, whatever happens to their hub.
 //!
-//! The programs in `tests/judged/informers/` hold profiles and sites. Their requests pass a balancer, which leads to
-//! another hub after a failover. Several clients write meanwhile, and the hubs restart.
+//! The programs in `tests/judged/informers/` cache profiles and sites. Their requests go through a load balancer, which
+//! fails over to another hub. Meanwhile several clients write, and the hubs restart.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,16 +19,16 @@ use super::cases::folder;
 use super::server::{Ask, Server};
 use crate::rig::{Fleet, PROFILE, pass};
 
-/// Writes between two incidents, of each client. `DRIFTLESS_WRITES` changes it.
+/// Writes per client between two faults. `DRIFTLESS_WRITES` overrides it.
 const WRITES: u64 = 100;
-/// Names that the clients write to. Most writes meet a profile that others have written to.
+/// Number of distinct profile names, small enough that most writes hit a profile that others have written.
 const NAMES: u64 = 60;
 const PROFILES: &str = "/apis/driftless.dev/v1/namespaces/default/profiles";
-/// How often, and with which pause, the test looks whether informers have caught up. Clients wait before they connect
-/// again.
+/// Number of times that the test polls whether informers have caught up. It must outlast the clients' reconnect
+/// back-off.
 const LOOKS: u32 = 60;
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
-/// Longer than the pause between two heartbeats of a connected site.
+/// Idle period to observe, longer than a connected site's heartbeat interval.
 const IDLE: Duration = Duration::from_secs(12);
 
 #[test]
@@ -87,13 +87,13 @@ fn informers_hold_what_a_list_shows() {
     assert!(becomes_quiet, "an idle fleet sends events");
 }
 
-/// The programs that can run here, by name.
+/// Returns the informer programs that can run on this machine, by name.
 fn programs(fleet: &Fleet) -> Vec<(&'static str, Command)> {
     let folder = folder().join("informers");
     let mut found = vec![];
     let built = fleet.path("client-go");
     let mut go = Command::new("go");
-    // Without a proxy, Go builds only with the modules that are there.
+    // With the proxy off, Go builds only from modules that are already cached.
     go.args(["build", "-o"]).arg(&built).arg(".").current_dir(folder.join("client-go")).env("GOPROXY", "off");
     match succeeds(&mut go) {
         Ok(()) => found.push(("client-go", Command::new(built))),
@@ -124,7 +124,7 @@ fn succeeds(command: &mut Command) -> Result<(), String> {
     Err(said.lines().last().unwrap_or("it fails").to_owned())
 }
 
-/// A running program with informers.
+/// A running informer program.
 struct Informers {
     name: &'static str,
     child: Child,
@@ -141,7 +141,7 @@ impl Informers {
         Self { name, child, questions, answers }
     }
 
-    /// Returns what the informers hold now.
+    /// Returns the current contents of the informers' caches.
     fn held(&mut self) -> Value {
         writeln!(self.questions).unwrap();
         let mut line = String::new();
@@ -149,7 +149,7 @@ impl Informers {
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{}: {error}", self.name))
     }
 
-    /// Returns how many events each informer has heard.
+    /// Returns the number of events that each informer has received.
     fn events(&mut self) -> Value {
         let held = self.held();
         let counts =
@@ -157,7 +157,7 @@ impl Informers {
         Value::Object(counts.collect())
     }
 
-    /// Compares what each informer holds with a list that has the same selector.
+    /// Returns the differences between each informer's cache and a list with the same selector.
     fn different(&mut self, runtime: &Runtime, hub: &Server) -> Vec<String> {
         let mut different = vec![];
         for (name, held) in self.held().as_object().unwrap() {
@@ -183,7 +183,7 @@ impl Informers {
 
 impl Drop for Informers {
     fn drop(&mut self) {
-        // The kill fails for a process that has already ended.
+        // The kill fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -203,7 +203,7 @@ fn first_difference(listed: &Value, held: &Value) -> String {
     }
 }
 
-/// Forwards connections to one hub at a time, as the balancer of an operator does.
+/// A TCP load balancer that forwards all connections to one hub at a time.
 struct Balancer {
     address: SocketAddr,
     hub: watch::Sender<SocketAddr>,
@@ -248,7 +248,7 @@ fn address_of(url: &str) -> SocketAddr {
     url.trim_start_matches("https://").parse().unwrap()
 }
 
-/// Lets three clients write at each of these hubs at a time. Returns the number of writes that succeeded.
+/// Runs three concurrent writers at each of these hubs. Returns the number of writes that succeeded.
 fn write(runtime: &Runtime, fleet: &Fleet, hubs: &[&str], turn: u64) -> usize {
     let count = std::env::var("DRIFTLESS_WRITES").map_or(WRITES, |count| count.parse().unwrap());
     let clients = hubs.iter().flat_map(|hub| {
@@ -270,7 +270,7 @@ fn write(runtime: &Runtime, fleet: &Fleet, hubs: &[&str], turn: u64) -> usize {
     clients.into_iter().map(|client| runtime.block_on(client).unwrap()).sum()
 }
 
-/// Makes, changes, labels or deletes a profile. Another client may have been there first.
+/// Returns a random request that creates, changes, labels or deletes a profile. It may race with other clients.
 fn random_write(dice: &[u8; 32]) -> Ask {
     let name = format!("p-{}", u64::from(dice[0]) % NAMES);
     let path = format!("{PROFILES}/{name}");

@@ -1,4 +1,4 @@
-//! The table of intended differences in `docs/API.md`, and the comparison with it.
+//! Compares conformance results with the table of intended differences in `docs/API.md`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/API.md");
 /// The heading above the table.
 const HEADING: &str = "## Differences from Kubernetes";
 
-/// A row: what differs, and the answers of both servers.
+/// A row of the table: what differs, and how each server responds.
 struct Row {
     what: String,
     kubernetes: String,
@@ -25,7 +25,7 @@ pub(super) struct Unexpected {
     pub(super) text: String,
 }
 
-/// Returns what differs from the recording without a row that says so, and rows that say what is not so.
+/// Returns the differences from the recording that no row documents, and the rows that match no actual difference.
 pub(super) fn unexpected(cases: &[Case], recorded: &Answers, answers: &Answers) -> Vec<Unexpected> {
     let rows = rows();
     let mut used = BTreeSet::new();
@@ -48,7 +48,7 @@ pub(super) fn unexpected(cases: &[Case], recorded: &Answers, answers: &Answers) 
     unexpected
 }
 
-/// Returns what is wrong with the answers to a case.
+/// Returns a description of what is wrong with a case's responses, if anything.
 fn judge(case: &Case, row: Option<&Row>, expected: Option<&Vec<Value>>, got: &[Value]) -> Option<String> {
     let Some(expected) = expected else {
         return Some(format!("{}: not in the recording", case.title));
@@ -67,7 +67,7 @@ fn judge(case: &Case, row: Option<&Row>, expected: Option<&Vec<Value>>, got: &[V
     }
 }
 
-/// Whether a cell that begins with a code names that of the answer.
+/// Returns whether a table cell that begins with a status code matches the response's code.
 fn says(cell: &str, answer: &Value) -> bool {
     match cell.split(|c: char| !c.is_ascii_digit()).next().and_then(|code| code.parse::<u64>().ok()) {
         Some(code) => answer["code"] == code,
@@ -81,7 +81,7 @@ fn difference(case: &Case, step: usize, expected: &Value, got: &Value) -> String
     format!("{}, step {}: {request}\n    Kubernetes {expected}\n    Driftless  {got}", case.title, step + 1)
 }
 
-/// Leaves out the fields that both answers have with the same value.
+/// Returns `one` without the fields that have the same value in `other`.
 fn without_equal(one: &Value, other: &Value) -> Value {
     match (one, other) {
         (Value::Object(one), Value::Object(other)) => {

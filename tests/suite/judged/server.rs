@@ -1,4 +1,4 @@
-//! A client that sends the requests of the cases, to a hub or to a Kubernetes API server.
+//! An HTTP client that sends the cases' requests to a hub or a Kubernetes API server.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,12 +16,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// The name by which servers know the client, also as a manager of fields.
+/// The client's user agent, which servers also use as its field manager name.
 const USER_AGENT: &str = "judge/1.0";
-/// Longest wait for an answer, or for an event that has to come. It only delays failing tests.
+/// Timeout for a response or an expected watch event. It only delays failing tests.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A server with the credentials of one kubeconfig.
+/// An API server, hub or Kubernetes, with the credentials from one kubeconfig.
 #[derive(Clone)]
 pub(super) struct Server {
     address: SocketAddr,
@@ -29,7 +29,7 @@ pub(super) struct Server {
     token: Option<String>,
 }
 
-/// One request as it goes over the wire.
+/// A raw HTTP request of a conformance case.
 pub(super) struct Ask {
     pub(super) method: String,
     pub(super) path: String,
@@ -37,7 +37,7 @@ pub(super) struct Ask {
     pub(super) body: Option<String>,
 }
 
-/// One answer as it came.
+/// A raw HTTP response to a conformance request.
 pub(super) struct Answer {
     pub(super) code: StatusCode,
     pub(super) headers: HeaderMap,
@@ -51,14 +51,14 @@ impl Answer {
     }
 }
 
-/// The open answer to a watch.
+/// The streaming response of an open watch.
 pub(super) struct Events {
     pub(super) code: StatusCode,
     body: Incoming,
     read: Vec<u8>,
 }
 
-/// What a watch said next.
+/// Result of waiting for the next event of a watch.
 pub(super) enum Next {
     Event(Value),
     Quiet,
@@ -66,7 +66,7 @@ pub(super) enum Next {
 }
 
 impl Server {
-    /// Reads address and credentials from a kubeconfig. The server has to listen at an IP address.
+    /// Reads the address and credentials from a kubeconfig. The server must be given by IP address.
     pub(super) fn of(kubeconfig: &Path) -> Self {
         let config = read_kubeconfig(kubeconfig, None).unwrap();
         let client = match (&config.client_cert_pem, &config.client_key_pem) {
@@ -82,7 +82,7 @@ impl Server {
         }
     }
 
-    /// Sends a request on a connection of its own, and returns the whole answer.
+    /// Sends a request on a new connection, and returns the complete response.
     pub(super) async fn answer(&self, ask: &Ask) -> Answer {
         let whole = async {
             let response = self.open(ask).await;
@@ -106,7 +106,7 @@ impl Server {
         let name = ServerName::from(self.address.ip());
         let stream = TokioIo::new(self.tls.connect(name, stream).await.unwrap());
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
-        // The connection ends with the answer, or when the answer is dropped.
+        // The connection closes when the response ends or is dropped.
         tokio::spawn(connection);
         let mut request = Request::builder()
             .method(ask.method.as_str())
@@ -126,7 +126,7 @@ impl Server {
 }
 
 impl Events {
-    /// Waits for the next line of the watch, at most for a time of quiet.
+    /// Waits up to `quiet` for the next line of the watch.
     pub(super) async fn next(&mut self, quiet: Duration) -> Next {
         loop {
             if let Some(end) = self.read.iter().position(|byte| *byte == b'\n') {
@@ -141,7 +141,7 @@ impl Events {
         }
     }
 
-    /// Returns what came without the end of a line: the answer of a server that refuses the watch.
+    /// Parses any final bytes without a newline, which are the error response of a server that rejected the watch.
     fn last(&mut self) -> Next {
         let rest = std::mem::take(&mut self.read);
         match serde_json::from_slice(&rest) {

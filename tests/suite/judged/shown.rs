@@ -1,6 +1,6 @@
-//! What of an answer a client relies on, in a form that compares between servers and runs.
+//! Normalises responses to the parts that clients rely on, so that they can be compared across servers and runs.
 //!
-//! Left out are texts for people, times, and the values of versions and uids, of which only the presence counts.
+//! Human-readable messages and timestamps are dropped. For resource versions and uids, only their presence is kept.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,13 @@ use serde_json::{Map, Value, json};
 
 use super::server::Answer;
 
-/// Longest text of a body that is no JSON.
+/// Maximum number of characters kept of a body that is not JSON.
 const TEXT_CHARS_MAX: usize = 40;
-/// Marks the bookmark after the first events of a watch. The clock alone decides when others come.
+/// Annotation on the bookmark that follows a watch's initial events. Other bookmarks are sent on a timer, and so are
+/// not compared.
 const FIRST_EVENTS_END: &str = "k8s.io/initial-events-end";
 
-/// Returns what a client relies on in an answer.
+/// Normalises a response to the parts that clients rely on.
 pub(super) fn answer(answer: &Answer) -> Value {
     let mut shown = match serde_json::from_slice::<Value>(&answer.body) {
         Ok(value) => document(&value),
@@ -27,7 +28,7 @@ pub(super) fn answer(answer: &Answer) -> Value {
     }
     let warnings = answer.headers.get_all("warning");
     let warnings = warnings.iter().filter_map(|value| value.to_str().ok());
-    // Servers warn of other things too, each in its own way.
+    // Servers also send other warnings, which differ between them and are not compared.
     let fields =
         warnings.filter(|text| text.contains("unknown field") || text.contains("duplicate field")).count();
     if fields > 0 && answer.code.is_success() {
@@ -36,7 +37,7 @@ pub(super) fn answer(answer: &Answer) -> Value {
     Value::Object(shown)
 }
 
-/// Returns what a client relies on in an event of a watch, or nothing if only the clock sent it.
+/// Normalises a watch event, or returns `None` for a periodic bookmark.
 pub(super) fn event(event: &Value) -> Option<Value> {
     let object = &event["object"];
     match event["type"].as_str() {
@@ -47,7 +48,7 @@ pub(super) fn event(event: &Value) -> Option<Value> {
         }
         Some(kind) => {
             let mut shown = document(object);
-            // The write itself shows its managers.
+            // Field managers are already compared in the response to the write.
             shown.remove("managers");
             shown.insert("type".into(), json!(kind));
             Some(Value::Object(shown))
@@ -82,8 +83,8 @@ fn document(value: &Value) -> Map<String, Value> {
     shown
 }
 
-/// A refusal, or what an operation without an object says. The causes name parts of the object, each server with its
-/// own precision.
+/// Normalises a `Status`: an error, or the result of an operation that returns no object. Field paths in causes are
+/// truncated, because servers differ in their precision.
 fn status(value: &Value) -> Map<String, Value> {
     let details = &value["details"];
     let causes = details["causes"].as_array().into_iter().flatten();
@@ -94,7 +95,7 @@ fn status(value: &Value) -> Map<String, Value> {
     some([("reason", value["reason"].clone()), ("name", name), ("fields", json!(fields))])
 }
 
-/// The first two words of a path: `metadata.labels` for `metadata.labels["a b"]`.
+/// Returns the first two segments of a field path: `metadata.labels` for `metadata.labels["a b"]`.
 fn part(field: &str) -> Option<String> {
     let words = field.trim_start_matches('.').split(['.', '[']).take(2);
     let part = words.collect::<Vec<_>>().join(".");
@@ -131,7 +132,7 @@ fn object(value: &Value) -> Map<String, Value> {
     shown
 }
 
-/// The managers of fields, and what those own that apply.
+/// Normalises `managedFields`: all managers, and the fields owned by those that use server-side apply.
 fn managers(metadata: &Value) -> Value {
     let entries = metadata["managedFields"].as_array().into_iter().flatten();
     let entries = entries.map(|entry| {
@@ -165,7 +166,7 @@ fn table(value: &Value) -> Map<String, Value> {
     some([("rows", json!(rows)), ("first", first["name"].clone()), ("format", first["format"].clone())])
 }
 
-/// Resources of a group. Subresources stand in rows of their own.
+/// Normalises a group's resource discovery list, in which subresources are separate entries.
 fn resources(value: &Value) -> Map<String, Value> {
     let entries = value["resources"].as_array().into_iter().flatten();
     let entries = entries.map(|entry| {
@@ -179,7 +180,7 @@ fn resources(value: &Value) -> Map<String, Value> {
     some([("groupVersion", value["groupVersion"].clone()), ("resources", Value::Object(entries.collect()))])
 }
 
-/// Groups, of which only that of Driftless is at both servers.
+/// Normalises API group discovery to Driftless's group, the only one that both servers have.
 fn groups(value: &Value) -> Map<String, Value> {
     let own = "driftless.dev";
     let groups = value["groups"].as_array().or(value["items"].as_array()).into_iter().flatten();
@@ -219,7 +220,7 @@ fn sorted(words: &Value) -> Value {
     json!(words.filter_map(Value::as_str).collect::<BTreeSet<_>>())
 }
 
-/// Keeps the fields that say something.
+/// Builds a map from the fields that are neither null nor empty.
 fn some<const N: usize>(fields: [(&str, Value); N]) -> Map<String, Value> {
     let says = |value: &Value| match value {
         Value::Null => false,

@@ -1,4 +1,4 @@
-//! A store is decommissioned while a region is cut off. A new store with the old name then opens.
+//! A site is decommissioned while a region is partitioned, and a new site then reuses its name.
 
 use crate::rig::{Fleet, MACHINE, PROFILE, until};
 
@@ -42,7 +42,7 @@ fn a_closed_store_goes_everywhere_and_its_name_is_free() {
     let told = fleet.json("hub-us", &["status"])["conditions"].to_string();
     assert!(told.contains("ChangesDecommissioned") && told.contains("store-01.late"), "{told}");
 
-    // The old machine hears of its decommissioning, and keeps its data locally.
+    // The old machine learns of its decommissioning, and keeps its data locally.
     until("the store knows that it was closed", || {
         fleet.json("store-01", &["peers"]).to_string().contains("the site was decommissioned")
     });

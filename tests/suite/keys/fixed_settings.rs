@@ -1,4 +1,4 @@
-//! Settings that contradict a join token or a node's identity, and settings without an effect.
+//! Settings that contradict a join token or a node's identity, and settings that have no effect.
 
 use std::process::Command;
 
@@ -20,7 +20,8 @@ fn a_join_that_contradicts_its_token_is_refused_and_spends_no_use() {
     let tokens = fleet.json("hub-eu", &["token", "list"]);
     assert!(tokens["tokens"].as_array().unwrap().iter().all(|token| token["usesLeft"] == 1), "{tokens}");
 
-    // Without standard input, a node that starts stops at once with 0. A unit file repeats its flags.
+    // With standard input closed, a node that starts exits immediately with 0. A systemd unit passes the same flags at
+    // every start.
     let hub = ["hub", "--name", "second", "--region", "eu", "--join", &for_hub];
     let edge = ["edge", "-n", "port", "--site", "pier", "--node", "crane", "--join", &for_edge];
     for _ in 0..2 {

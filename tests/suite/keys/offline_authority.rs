@@ -1,4 +1,4 @@
-//! A fleet whose authority's key is on a machine without a network.
+//! A fleet whose authority key is kept on an air-gapped machine.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
@@ -17,7 +17,7 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
     fleet.node("hub-eu").restart();
     fleet.cli("hub-eu", &["revoke", "--site", "store-01"]).refused(1, &["--prepare"]);
 
-    // One hub prepares the request, an offline machine signs it, and another hub accepts the answer.
+    // One hub prepares the request, an offline machine signs it, and another hub accepts the response.
     let [request, answer] = ["request", "answer"].map(|name| fleet.path(name).display().to_string());
     let prepare = ["revoke", "--site", "store-01", "--reason", "stolen", "--prepare", &request];
     fleet.cli("hub-eu", &prepare).ok();
@@ -33,7 +33,7 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
         let revocations = fleet.json("hub-eu", &["get", "revocations"]);
         revocations["items"].as_array().unwrap().len() == 1
     });
-    // A repeated answer changes nothing, at either hub.
+    // Submitting the response again changes nothing, at either hub.
     for hub in ["hub-eu", "hub-us"] {
         let taken = fleet.cli(hub, &["authority", "accept", &answer]).ok().stdout;
         assert!(taken.starts_with("0 signed events taken, 1 known"), "{taken}");
@@ -46,7 +46,7 @@ fn keys_are_revoked_and_hubs_enrolled_while_the_authority_stays_offline() {
     offline(&["authority", "sign", &request, &answer, "--key", &foreign, "--yes"], "")
         .refused(1, &["is of fleet"]);
 
-    // A third hub asks to join, waits for the signature, and asks again.
+    // A third hub requests to join, waits for the signature, and retries.
     fleet.cli("hub-eu", &["authority", "request", &request]).refused(1, &["nothing waits"]);
     let token = format!("@{}", fleet.token(&["--role", "hub", "--region", "asia"]).display());
     let join = ["hub", "--name", "hub-asia", "--join", &token];
@@ -72,8 +72,8 @@ fn a_former_key_waits_for_the_authority_and_the_node_goes_on() {
     fleet.node("hub-eu").restart();
 
     let token = fleet.token(&["--role", "edge", "--site", "store-01"]);
-    // The test deletes the new key, as if it were lost with the hub's answer. The node continues with the old key,
-    // and asks once more.
+    // Delete the new key, as if it had been lost along with the hub's response. The node continues with the old key,
+    // and requests again.
     let identity = fleet.path("store-01").join("identity");
     copy_dir(&identity, &fleet.path("kept"));
     let rekey = ["rekey", "--join", &format!("@{}", token.display())];
@@ -99,7 +99,7 @@ fn a_former_key_waits_for_the_authority_and_the_node_goes_on() {
     fleet.shows("hub-eu", "machine/store-01.till-1", ".spec.capacity.cpu", "16");
 
     let [request, answer] = ["request", "answer"].map(|name| fleet.path(name).display().to_string());
-    // The list has the lost key and the one before it.
+    // The list has the lost key and its predecessor.
     until("the node has said which keys it had", || {
         fleet.cli("hub-eu", &["authority", "request", &request]).code == 0
             && offline(&["authority", "sign", &request, &answer, "--key", &key, "--yes"], "").code == 0
@@ -110,7 +110,7 @@ fn a_former_key_waits_for_the_authority_and_the_node_goes_on() {
     fleet.agree(&["hub-eu", "store-01"]);
 }
 
-/// Runs the program without a data directory, a kubeconfig or a node.
+/// Runs the CLI without a data directory, a kubeconfig or a node.
 fn offline(arguments: &[&str], input: &str) -> Outcome {
     Outcome::of_command(Command::new(driftless()).args(arguments), input)
 }

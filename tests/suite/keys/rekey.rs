@@ -1,4 +1,4 @@
-//! Nodes that get a new key while their fleet keeps running.
+//! Key rotation of nodes while their fleet keeps running.
 
 use std::process::Command;
 
@@ -77,8 +77,8 @@ fn a_hub_gets_a_new_key_and_credentials_of_the_old_one_stay_good_unless_it_was_s
     let second = rekey_hub(&mut fleet, &["rekey", "--stolen"]);
     until("the second key is revoked", || is_revoked(&fleet, "hub-us", &second));
     as_mia().ok();
-    // The first key turns out to be stolen, too. Fewer of its events now stand, and all credentials that it signed
-    // are void.
+    // The first key turns out to be stolen too. Fewer of its events now stay valid, and all credentials that it signed
+    // are invalidated.
     fleet.cli("hub-eu", &["revoke", "--key", &first, "--reason", "stolen, too"]).ok();
     until("credentials of the first key are refused", || as_mia().code == 1);
     assert_eq!(fleet.curl_with(token, "hub-us", "GET", "/v1/whoami", "").0, 401);
@@ -105,7 +105,7 @@ fn a_hub_without_the_authority_needs_a_token_of_the_hub_that_has_it() {
     fleet.agree(&["hub-eu", "hub-us"]);
 }
 
-/// Gives `hub-eu` a new key and restarts it. It returns the old key.
+/// Rotates the key of `hub-eu` and restarts it. Returns the old key.
 fn rekey_hub(fleet: &mut Fleet, arguments: &[&str]) -> String {
     let old = key_of(fleet, "hub-eu");
     fleet.cli("hub-eu", arguments).ok();

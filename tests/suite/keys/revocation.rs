@@ -1,4 +1,4 @@
-//! A machine is stolen while its region is cut off. Another machine then replaces it.
+//! A machine is stolen while its region is partitioned, and another machine then replaces it.
 
 use crate::rig::{Fleet, MACHINE, PROFILE, until};
 
@@ -36,7 +36,7 @@ fn late_events_of_a_stolen_machine_are_void_and_events_that_build_on_them_count(
     });
     let history = fleet.cli("hub-us", &["history", "machine/store-01.till-1"]).ok().stdout;
     assert!(history.contains("Void"), "{history}");
-    // The stolen machine may keep writing, and its events stay on it.
+    // The stolen machine can keep writing, but its events do not spread.
     set(&fleet, "store-01", r#"{"spec":{"capacity":{"cpu":"128"}}}"#);
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.shows("store-01.n2", "profile/store-base", ".spec.priority", "100");
@@ -49,7 +49,7 @@ fn a_node_of_a_revoked_hub_loses_its_sessions_unless_its_enrolment_stands() {
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
     fleet.edge_beside("hub-us", "store-01", "n2");
-    // The test waits until another hub and another node of the site know the new node.
+    // Wait until another hub and another node of the site know the new node.
     let peer = "default/store-01.n2";
     let witnesses = ["hub-eu", "store-01"];
     for node in witnesses {
@@ -72,7 +72,7 @@ fn a_node_of_a_revoked_hub_loses_its_sessions_unless_its_enrolment_stands() {
     fleet.shows("store-01", "profile/store-base", ".spec.priority", "100");
 }
 
-/// Returns a node's entry for a peer.
+/// Returns the row for `peer` in a node's `peers` output.
 fn row_of(fleet: &Fleet, node: &str, peer: &str) -> serde_json::Value {
     let peers = fleet.json(node, &["peers"]);
     let rows = peers["peers"].as_array().cloned().unwrap_or_default();
@@ -96,7 +96,7 @@ fn a_revoked_hub_hears_of_it_refuses_changes_and_loses_its_sites() {
         .cli("hub-us", &["token", "create", "--role", "edge", "--site", "a"])
         .refused(1, &["key was revoked"]);
     fleet.cli("hub-us", &["get", "profiles"]).ok();
-    // The site connects to the other hub, whose address it has from the fleet's documents.
+    // The site fails over to the other hub, whose address it knows from the fleet's documents.
     fleet.apply("hub-eu", &PROFILE.replace("100", "200")).ok();
     fleet.shows("store-01", "profile/store-base", ".spec.priority", "200");
     fleet.node("hub-us").stop();

@@ -12,9 +12,9 @@ use tokio_rustls::client::TlsStream;
 use super::{HONEST_MAX, Target};
 use crate::rig::{self, answer_of};
 
-/// A number of connections above the limit for one address.
+/// Number of connections to open, above the limit for one address.
 const CONNECTIONS: usize = 300;
-/// The attacker's address, on this machine's loopback.
+/// The attacker's source address, on loopback.
 const ATTACKER: &str = "127.0.0.66:0";
 
 pub(super) fn half_open(target: &Target) {
@@ -30,7 +30,7 @@ pub(super) fn half_open(target: &Target) {
     });
 }
 
-/// Opens more connections than the limit for unauthenticated clients. A client with a certificate may do so.
+/// Opens more connections than unauthenticated clients may. A client with a certificate is allowed to.
 pub(super) fn many_of_an_operator(target: &Target) {
     target.attack(async {
         let mut held = vec![];
@@ -49,7 +49,7 @@ pub(super) fn slow_handshakes(target: &Target) {
     target.attack(async {
         let mut held = connections(target).await;
         for stream in &mut held {
-            // The bytes start a TLS record that never ends. Writing fails on connections that the hub has closed.
+            // Start a TLS record that never ends. The write fails on connections that the hub has closed.
             let _ = stream.write_all(&[22, 3, 1, 2, 0, 1, 0]).await;
         }
         served_meanwhile(target).await;
@@ -74,7 +74,7 @@ pub(super) fn slow_heads(target: &Target) {
 
 pub(super) fn slow_bodies(target: &Target) {
     target.attack(async {
-        // The requests exceed the limit for one caller. The hub still serves other callers.
+        // Exceed the limit of concurrent requests for one caller. The hub must still serve other callers.
         let mut held = vec![];
         for _ in 0..250 {
             let mut stream = as_operator(target).await;
@@ -164,7 +164,7 @@ pub(super) fn anonymous(target: &Target) {
     });
 }
 
-/// Sends a thousand false tokens on unauthenticated connections. The hub refuses, names and counts them. A valid
+/// Sends a thousand invalid tokens on unauthenticated connections, which the hub must reject, report and count. A valid
 /// token authenticates its connection.
 pub(super) fn false_tokens(target: &Target) {
     let create = ["token", "create", "--user", "ci", "--role", "viewer"];
@@ -195,7 +195,7 @@ pub(super) fn false_tokens(target: &Target) {
     assert!(counted.unwrap().parse::<u64>().unwrap() >= 1_000, "{counted:?}");
 }
 
-/// Requests the caller's identity, and returns the whole answer.
+/// Requests `/v1/whoami` with a bearer token, and returns the raw response.
 async fn ask_with(stream: &mut TlsStream<TcpStream>, token: &str) -> String {
     let ask = format!("GET /v1/whoami HTTP/1.1\r\nHost: hub\r\nAuthorization: Bearer {token}\r\n\r\n");
     stream.write_all(ask.as_bytes()).await.unwrap();
@@ -213,13 +213,14 @@ pub(super) fn foreign(target: &Target) {
         let (certificates, key) = pem_of(&target.foreign);
         let client = ClientPem { certificates: &certificates, key: &key };
         let mut stream = tls(target, Some(client), ATTACKER.parse().unwrap()).await.unwrap();
-        // With TLS 1.3, a client learns of a refusal only after it has sent data.
+        // With TLS 1.3, a client learns that its certificate was rejected only after it has sent data.
         let _ = stream.write_all(b"GET /v1/status HTTP/1.1\r\nHost: hub\r\n\r\n").await;
         assert_eq!(answer_of(&mut stream).await, "", "a certificate of another fleet opens nothing");
     });
 }
 
-/// Sends an unsigned request to the hub as if it were the authority's answer. The second attempt names another fleet.
+/// Submits an unsigned signing request to the hub as if it were the authority's response, and then one that names
+/// another fleet.
 pub(super) fn unsigned_answer(target: &Target) {
     let request = target.fleet.path("request").display().to_string();
     target.fleet.cli("hub-eu", &["revoke", "--site", "store-01", "--prepare", &request]).ok();
@@ -244,8 +245,8 @@ pub(super) fn garbage(target: &Target) {
     refused(target, &garbage, &["400", "431", ""]);
 }
 
-/// Sends bytes as the hub's operator. The answer must have one of these statuses. An empty status stands for a closed
-/// connection.
+/// Sends raw bytes as the hub's operator, and asserts that the response has one of `statuses`. An empty status means a
+/// closed connection.
 #[track_caller]
 fn refused(target: &Target, bytes: &[u8], statuses: &[&str]) {
     let answer = target.attack(async {
@@ -285,7 +286,7 @@ async fn is_closed(stream: &mut TcpStream) -> bool {
     matches!(read, Ok(Ok(0) | Err(_)))
 }
 
-/// Checks that an honest operator at another address gets an answer in time.
+/// Asserts that an honest operator at another address gets a timely response.
 async fn served_meanwhile(target: &Target) {
     let mut stream = as_operator(target).await;
     stream.write_all(b"GET /v1/whoami HTTP/1.1\r\nHost: hub\r\n\r\n").await.unwrap();

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::Target;
 
-/// Longest time until the hub ends an unwanted connection.
+/// Time within which the hub must close an unwanted connection.
 const SOON: Duration = Duration::from_secs(20);
 
 pub(super) fn garbage(target: &Target) {
@@ -41,7 +41,7 @@ pub(super) fn anonymous(target: &Target) {
 }
 
 pub(super) fn foreign(target: &Target) {
-    // A node of another fleet would not trust this hub. The changed fleet id makes the client accept it.
+    // A node of another fleet would not trust this hub, so change its fleet id to make the client accept the hub.
     let mut stranger = target.foreign.clone();
     stranger.fleet = target.edge.fleet;
     ends(target, quic_client_config(&stranger, ALPN_SYNC).unwrap(), b"", "certificate");
@@ -71,7 +71,7 @@ pub(super) fn endless_join(target: &Target) {
     assert_eq!(join(target, &vec![b'['; 4 << 20]), "", "it is not read to its end");
 }
 
-/// Tries to retire the key of another node. An enrolled node may retire only its own former keys.
+/// Tries to retire another node's key. An enrolled node may retire only its own former keys.
 pub(super) fn false_retirement(target: &Target) {
     let hub = NodeIdentity::load(&target.fleet.path("hub-eu")).unwrap();
     let answer = target.attack(async {
@@ -128,7 +128,8 @@ fn as_edge(identity: &NodeIdentity) -> rustls::ClientConfig {
     quic_client_config(identity, ALPN_SYNC).unwrap()
 }
 
-/// Returns a greeting without any scopes. The sender's interest is one scope, or everything.
+/// Builds a handshake frame with no version vectors. Its interest is a single scope if `is_modest`, otherwise
+/// everything.
 fn hello(protocol: (u64, u64), fleet: FleetId, is_modest: bool) -> Vec<u8> {
     let mut body = Writer::default();
     [1, 0].into_iter().for_each(|code| body.byte(code));
@@ -151,7 +152,8 @@ fn hello(protocol: (u64, u64), fleet: FleetId, is_modest: bool) -> Vec<u8> {
     frame.bytes
 }
 
-/// Opens a session and sends bytes. The hub must end the session in time, with these words.
+/// Opens a session and sends bytes. Asserts that the hub closes the session in time, with a reason that contains
+/// `words`.
 #[track_caller]
 fn ends(target: &Target, tls: rustls::ClientConfig, say: &[u8], words: &str) {
     let why = target.attack(async {
@@ -170,7 +172,7 @@ fn ends(target: &Target, tls: rustls::ClientConfig, say: &[u8], words: &str) {
     assert!(why.contains(words), "{why}");
 }
 
-/// Sends bytes as a join request, and returns the hub's answer; empty without one.
+/// Sends bytes as a join request, and returns the hub's response, or an empty string if there is none.
 fn join(target: &Target, bytes: &[u8]) -> String {
     target.attack(async {
         let tls = join_client_config(&target.edge.fleet).unwrap();

@@ -1,4 +1,4 @@
-//! Real clients, with nothing but the settings that `registry settings` prints.
+//! Real registry clients, configured only with the output of `registry settings`.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ fn skopeo_and_containerd_get_the_images_of_a_site_that_is_cut_off() {
     if !has(&["skopeo", "ctr"]) {
         return;
     }
-    // This name never resolves, so only the edge can have answered.
+    // This name never resolves, so only the edge can have served the image.
     let name = "registry.invalid/shop/till";
     let (mut fleet, image, token) = site_with_image(&format!("{name}:1"));
     fleet.node(HUB).stop();

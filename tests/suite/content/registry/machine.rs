@@ -1,8 +1,8 @@
-//! The machine of a client.
+//! A simulated machine for running registry clients.
 
 use super::*;
 
-/// A folder that stands for the root and the home of a machine that uses a node.
+/// A directory that acts as the root and home directory of a machine that pulls from a node.
 pub(super) struct Machine {
     root: PathBuf,
     node: String,
@@ -44,7 +44,7 @@ impl Machine {
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).current_dir(&self.root);
         command.envs(["ROOT", "HOME", "DOCKER_CONFIG", "XDG_RUNTIME_DIR"].map(|name| (name, &self.root)));
         command.env("COSIGN_PASSWORD", "");
-        // Docker's file has no place for the fleet's certificate.
+        // Docker's `config.json` cannot carry the fleet's CA certificate.
         if self.root.join("config.json").exists() {
             command.env("SSL_CERT_FILE", &self.authority);
         }

@@ -1,4 +1,4 @@
-//! Mirrors of an upstream that fails in many ways. `images` has one of a real registry.
+//! `registry mirror` against an upstream that fails in many ways. The module `images` tests it against a real registry.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -82,7 +82,7 @@ fn a_schedule_waits_out_a_rate_limit_and_brings_new_tags_to_the_catalog() {
     holds(&fleet, HUB, "till.1.2");
 }
 
-/// The pause that a rate limit asks for. It is longer than the schedule.
+/// Back-off that the upstream requests when rate limiting. It is longer than the mirror's interval.
 const PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -98,7 +98,7 @@ enum Fault {
     StalledBlobs,
 }
 
-/// A registry on loopback with the repository `shop/till`.
+/// A mock registry on loopback that serves the repository `shop/till`.
 struct Upstream {
     address: String,
     state: Arc<Mutex<State>>,
@@ -113,7 +113,7 @@ struct State {
     requests: Vec<(String, Instant)>,
 }
 
-/// A mirror on a schedule, which ends with this value.
+/// A running `registry mirror --every` process, killed on drop.
 struct Running(Child);
 
 impl Upstream {
@@ -148,7 +148,7 @@ impl Upstream {
         self.state().requests.iter().filter(|(line, _)| is_pull(line)).count()
     }
 
-    /// Returns the digest of what the hub serves for a tag.
+    /// Returns the digest of the manifest that the hub serves for a tag.
     fn at_hub(&self, fleet: &Fleet, tag: &str) -> Option<Digest> {
         let path = format!("/v2/default/shop/till/manifests/{tag}?ns={}", self.address);
         let (status, body) = fleet.curl(HUB, "GET", &path, "").expect("these tests need curl");
@@ -156,7 +156,7 @@ impl Upstream {
     }
 }
 
-/// Docker Hub counts these requests.
+/// Returns whether a request line is a manifest GET, which Docker Hub counts towards its rate limit.
 fn is_pull(line: &str) -> bool {
     line.starts_with("GET /v2/shop/till/manifests/")
 }

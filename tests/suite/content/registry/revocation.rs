@@ -1,4 +1,4 @@
-//! Transfers that are under way when their credential is revoked or expires.
+//! Transfers that are in progress when their credential is revoked or expires.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::net::TcpSocket;
 use super::*;
 use crate::rig::{answer_of, shake_hands};
 
-/// Larger than what the sockets of both ends buffer.
+/// Blob size, larger than the socket buffers of both ends.
 const BLOB_BYTES: usize = 12 << 20;
 
 #[tokio::test]
@@ -70,12 +70,12 @@ async fn downloads_and_uploads_end_with_their_token() {
     assert!(!blob_file(&fleet, HUB, new).exists());
     for (mut stream, is_valid) in downloads {
         let mut bytes = vec![];
-        // A download that is cut off ends with an error of TLS or TCP.
+        // An aborted download ends with a TLS or TCP error.
         let _ = stream.read_to_end(&mut bytes).await;
         assert_eq!(bytes.len() > BLOB_BYTES, is_valid, "{} bytes", bytes.len());
     }
 
-    // An idle response ends too, although nothing wakes its route.
+    // An idle response is aborted too, although nothing wakes its handler.
     let brief = run(&fleet, HUB, "token create --user brief --role viewer --ttl 5s").ok().stdout;
     let watch = "GET /apis/driftless.dev/v1/namespaces/default/profiles?watch=true";
     let mut stream = begin(brief.trim(), watch, 0, b"").await;

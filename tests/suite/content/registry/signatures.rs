@@ -1,11 +1,12 @@
-//! Apps with keys. The real cosign signs.
+//! Apps that require signed images, with signatures made by the real cosign.
 
 use std::path::Path;
 
 use super::machine::Machine;
 use super::*;
 
-/// The two forms of signatures. With these options cosign asks no service.
+/// cosign options for the tag-based signature format; `BUNDLE` has those for the bundle format. With either, cosign
+/// contacts no external service.
 const TAG: &str = "--new-bundle-format=false --use-signing-config=false --tlog-upload=false";
 const BUNDLE: &str = "--signing-config services.json --trusted-root roots.json";
 
@@ -29,7 +30,7 @@ fn a_site_without_a_hub_takes_up_and_serves_only_what_a_key_of_the_app_signed() 
     {
         builder.sign(version, key, form);
     }
-    // The sixth image has the genuine signature of the first one, and the seventh only an attestation.
+    // The sixth image has a copy of the first one's genuine signature, and the seventh has only an attestation.
     let [genuine, copied] = [0, 5].map(|at| format!("sha256-{}.sig", images[at].index.hex()));
     builder.machine.run("oras", &format!("tag {}:{genuine} {copied}", builder.image)).ok();
     builder
@@ -110,7 +111,7 @@ fn a_version_that_is_pushed_again_needs_signatures_again() {
         ask(fleet, SITE, &viewer, "GET", &path, "").0 == 200
     };
 
-    // The first replacement has the same spec.digest, and the second one another.
+    // The first replacement has the same spec.digest, and the second a different one.
     for sources in [format!("{notes} {}", image(2)), image(2)] {
         run(&fleet, HUB, "delete release/till.1").ok();
         until("the site has dropped the release", || run(&fleet, SITE, "get release/till.1").code == 1);
@@ -161,7 +162,7 @@ fn a_hub_makes_a_release_of_each_chosen_tag_once_it_is_signed() {
     }
 }
 
-/// A machine that pushes to the hub, with two keys.
+/// A build machine that pushes to the hub and has two cosign keys.
 struct Builder {
     machine: Machine,
     image: String,

@@ -72,7 +72,7 @@ fn a_namespace_fills_only_its_own_quota_which_only_the_fleet_raises() {
         as_tenant(line).refused(1, &["a role for the whole fleet"]);
     }
 
-    // Deleting an image frees its share at once.
+    // Deleting an image frees its quota immediately.
     let manifest = ask(&fleet, HUB, &operator, "GET", "/v2/default/till/manifests/1", "").1;
     let path = format!("/v2/default/till/manifests/{}", Digest::of(manifest.as_bytes()));
     assert_eq!(ask(&fleet, HUB, &operator, "DELETE", &path, "").0, 202);

@@ -1,4 +1,4 @@
-//! Random Hiera trees. Each key is what Puppet gives, or the import says that it is not.
+//! Differential test on random Hiera trees: each key either resolves as in Puppet or is reported by the import.
 
 use driftless_core::testing::random::{Random, seeds};
 use serde_json::{Value, json};
@@ -88,7 +88,7 @@ fn tree(random: &mut Random) -> tempfile::TempDir {
     levels.swap(random.below(6) as usize, random.below(6) as usize);
     levels.retain(|level| level["path"] == "common.yaml" || random.chance(850));
     levels.iter_mut().enumerate().for_each(|(at, level)| level["name"] = json!(format!("level {at}")));
-    // Most keys keep their kind from file to file, as real ones do.
+    // Most keys keep their type from file to file, as real ones do.
     let kinds = KEYS.map(|_| random.below(3));
     let hierarchy = json!({"version": 5, "defaults": {"data_hash": "yaml_data"}, "hierarchy": levels});
     let mut files =
@@ -127,7 +127,7 @@ fn strategy(random: &mut Random) -> Value {
     deep
 }
 
-/// Returns a scalar for the kind 0, a list for 1, and a map for 2. It looks up only `later` keys, so there is no circle.
+/// Returns a random scalar for `kind` 0, list for 1, or map for 2. It interpolates only `later` keys, to avoid cycles.
 fn value(random: &mut Random, kind: u64, depth: u64, later: &[&str]) -> Value {
     let inner = |random: &mut Random, kind: u64| {
         value(random, if depth == 0 { 0 } else { kind }, depth.saturating_sub(1), later)

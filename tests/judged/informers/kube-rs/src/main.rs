@@ -1,10 +1,11 @@
-//! Holds resources of Driftless as controllers do, with the reflector of kube-rs.
+//! Caches Driftless resources as a controller would, with the kube-rs reflector.
 //!
 //! ```text
 //! informers KUBECONFIG NAMESPACE PLURAL...
 //! ```
-//! Each line on standard input asks for what it holds. The answer is one line of JSON:
-//! `{"profiles reflector": {"objects": {NAME: OBJECT}, "events": COUNT}}`
+//!
+//! Each line on standard input requests the cache's contents. The reply is one line of JSON: `{"profiles reflector":
+//! {"objects": {NAME: OBJECT}, "events": COUNT}}`
 
 use std::io::{BufRead as _, Write as _};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::try_from(config)?;
     let mut held = vec![];
     for plural in plurals {
-        // The server names the kind of each object. Requests need only the plural.
+        // The kind can be empty: requests need only the plural, and the server sets the kind of each object.
         let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("driftless.dev", "v1", ""), plural);
         let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource);
         let writer = reflector::store::Writer::new(resource);
