@@ -90,7 +90,8 @@ pub(crate) fn acknowledged(world: &World) -> Result<u64, Broken> {
             let held = world.replica(hub).map_or(0, |replica| replica.vector(scope).seq(chain));
             if held < writes.seq {
                 let detail = format!(
-                    "{} ({}) and what came before it, acknowledged by node {} until {} ms, is not at hub {hub}",
+                    "{} ({}) and its predecessors, acknowledged by node {} by {} ms, are missing at hub \
+                     {hub}",
                     writes.document,
                     writes.event.short(),
                     writes.node,
