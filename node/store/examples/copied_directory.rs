@@ -1,4 +1,4 @@
-//! Recovery from a copied directory: a backup goes on as a store of its own, also beside the original.
+//! Recovery from a copied directory: a restored backup works as an independent replica, even while the original runs.
 //!
 //! ```sh
 //! cargo run -p driftless-store --example copied_directory -- DIR
@@ -17,17 +17,17 @@ pub fn run(dir: &Path) -> Result<(), Error> {
     let backup = dir.join("backup");
     let store = Store::open(&shop)?;
     store.put("tills/1", &"open", "before the backup")?;
-    // A closed store is files. Copy them with any tool.
+    // A closed store is just files, which any tool can copy.
     drop(store);
     copy(&shop, &backup).map_err(|source| Error::File { path: backup.clone(), source })?;
 
-    // The original goes on, and a person starts the backup on another machine.
+    // The original keeps running, and someone starts the backup on another machine.
     let original = Store::open(&shop)?;
     original.put("tills/1", &"closed", "after the backup")?;
     let restored = Store::open(&backup)?;
     restored.put("tills/2", &"open", "on the other machine")?;
 
-    // Neither overwrites the other: what both wrote since merges like the writes of any two stores.
+    // Neither overwrites the other: their writes since the backup merge like those of any two stores.
     original.sync(&restored)?;
     for (key, state) in restored.list::<String>("tills/")? {
         println!("{key} is {state}");

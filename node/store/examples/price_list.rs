@@ -1,4 +1,4 @@
-//! A shop's price list on three devices: the office, the till and a tablet that is often away.
+//! A shop's price list on three devices: the office, the till and a tablet that is often offline.
 //!
 //! ```sh
 //! cargo run -p driftless-store --example price_list -- DIR
@@ -26,7 +26,7 @@ pub fn run(dir: &Path) -> Result<(), Error> {
     office.put("prices/4006381333931", &item("Pencil", 120), "first price list")?;
     office.put("prices/4006381333948", &item("Rubber", 80), "first price list")?;
 
-    // Both copies take everything with them. From now on all three can be apart.
+    // Both replicas start with all data. From now on all three can work offline.
     let till = office.replica(dir.join("till"))?;
     let tablet = office.replica(dir.join("tablet"))?;
     till.update("prices/4006381333931", "sale", |item: &mut Item| item.sold.add(2))?;
@@ -34,7 +34,7 @@ pub fn run(dir: &Path) -> Result<(), Error> {
     office.update("prices/4006381333931", "new supplier", |item: &mut Item| item.cents = 110)?;
     tablet.update("prices/4006381333931", "market price", |item: &mut Item| item.cents = 100)?;
 
-    // News travels through any of them.
+    // Changes propagate through any store.
     tablet.sync(&till)?;
     till.sync(&office)?;
     office.sync(&tablet)?;
@@ -42,7 +42,7 @@ pub fn run(dir: &Path) -> Result<(), Error> {
         println!("{key}: {} for {} cents, {} sold", item.name, item.cents, item.sold);
     }
 
-    // Two people set the price without knowing of each other. All devices show the same one until a person decides.
+    // Two users set the price concurrently. All devices show the same winner until someone resolves the conflict.
     for conflict in office.conflicts("prices/")? {
         let shown = &conflict.shown;
         let other = &conflict.others[0];

@@ -9,17 +9,17 @@ use driftless_core::replica::{OpenError, PastError, WriteError};
 use driftless_core::store::StoreError;
 use driftless_sync::bundle::{BundleError, ImportError};
 
-/// Why a call failed. A failed write has changed nothing, unless the variant says otherwise.
+/// Error of a store operation. A failed write has changed nothing, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The text names no entry.
+    /// The key or name is not valid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// There is no such entry.
     #[error("{0} does not exist")]
     NotFound(String),
-    /// The entry that was to be created exists.
+    /// The entry to create already exists.
     #[error("{0} exists already")]
     AlreadyExists(String),
     /// The entry is not at the version that a transaction expects.
@@ -34,7 +34,7 @@ pub enum Error {
     /// An attempt of an async transaction has to wait for an entry. Return it from the closure, which runs again.
     #[error("the transaction is waiting for an entry")]
     Pending,
-    /// The conflict has been settled, or has gained or lost a side, since it was listed.
+    /// The conflict has been resolved, or has gained or lost a side, since it was listed.
     #[error("the conflict of {0} has changed since it was listed: list the conflicts again")]
     StaleConflict(String),
     /// A trim has dropped a part of this side of a conflict.
@@ -64,7 +64,8 @@ pub enum Error {
     /// The cursor is from another store or space, or this store was restored from an earlier backup.
     #[error("this cursor is not from {0} at this store, or the store was restored from an earlier backup")]
     CursorUnknown(String),
-    /// Events that were read from a log count no more, because their store has been removed.
+    /// Events already read from a log have been invalidated, because the store that wrote them was removed from the
+    /// fleet.
     #[error("events of {0} that were read earlier have been withdrawn, because their store was removed")]
     Withdrawn(String),
     /// No peer has acknowledged the writes in time. They are durable here, and still sync later.
@@ -75,7 +76,7 @@ pub enum Error {
     Parse {
         /// The start of the text.
         text: String,
-        /// What it was to be.
+        /// The kind of value that was expected.
         expected: &'static str,
     },
     /// The history cannot be exported.
@@ -86,23 +87,23 @@ pub enum Error {
     Encode {
         /// The entry.
         key: String,
-        /// What cannot be expressed.
+        /// The serialization error.
         source: serde_json::Error,
     },
-    /// The entry is no value of the type that the program asks for.
+    /// The stored entry does not deserialize as the requested type.
     #[error("{key} is no value of this type: {source}")]
     Decode {
         /// The entry.
         key: String,
-        /// What differs.
+        /// The deserialization error.
         source: serde_json::Error,
     },
-    /// A rule of the program refuses the value: see [`Store::set_rule`](crate::Store::set_rule).
+    /// A validation rule rejects the value: see [`Store::set_rule`](crate::Store::set_rule).
     #[error("{key} is refused: {reason}")]
     Refused {
         /// The entry.
         key: String,
-        /// What the rule said.
+        /// The rule's error message.
         reason: String,
     },
     /// No longer returned, because a space has no limit of keys.
@@ -116,20 +117,20 @@ pub enum Error {
     /// The writes do not fit into one transaction or group.
     #[error("a transaction has at most {writes_max} writes and {bytes_max} bytes, all in one space: {found}")]
     Group {
-        /// Most writes.
+        /// Maximum number of writes.
         writes_max: usize,
-        /// Most bytes.
+        /// Maximum number of bytes.
         bytes_max: usize,
-        /// What was found.
+        /// The actual amount that exceeds a limit.
         found: String,
     },
     /// The replica refuses the write.
     #[error(transparent)]
     Write(WriteError),
-    /// The state at that time cannot be shown.
+    /// The state at the requested time cannot be reconstructed.
     #[error(transparent)]
     Past(#[from] PastError),
-    /// The disk failed. After a failed write the store is closed: open it again, and look whether the write is there.
+    /// The disk failed. After a failed write the store is closed: reopen it and check whether the write was applied.
     #[error(transparent)]
     Disk(#[from] StoreError),
     /// The directory cannot be opened as a store.
@@ -140,10 +141,10 @@ pub enum Error {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The file is not what the store expects.
+    /// A file of the store is missing or has invalid content.
     #[error("{}: {reason}", path.display())]
     Malformed {
         /// The file.
@@ -151,34 +152,36 @@ pub enum Error {
         /// What is wrong with it.
         reason: String,
     },
-    /// The directory holds a store already.
+    /// The directory already contains a store.
     #[error("{} holds a store already: choose an empty directory", .0.display())]
     Occupied(PathBuf),
     /// The first store's directory may be a restored backup, which may not know of a later trim.
     #[error("this directory was copied or restored: sync it with a store that is up to date before you trim")]
     Restored,
-    /// This store cannot admit or remove others, or trim.
+    /// Only the first store of a fleet can invite or remove members, or trim.
     #[error("only the first store of a fleet admits others and trims: call this there")]
     NotTheFirst,
     /// The other side belongs to another fleet, or was removed from this one.
     #[error("{0}")]
     Stranger(String),
-    /// The exchange with another store ended early. Both keep what they have received.
+    /// Synchronisation with another store ended early. Both keep what they have received.
     #[error("the exchange ended early: {0}")]
     Exchange(String),
     /// The bundle cannot be read further. What was read before is kept.
     #[error(transparent)]
     Bundle(#[from] BundleError),
-    /// The bundle was not taken. What was read before is kept.
+    /// The bundle's import failed. What was imported before the failure is kept.
     #[error(transparent)]
     Import(#[from] ImportError),
-    /// The call is for a store of its own. A running node admits others and exchanges data by itself.
+    /// The call needs a standalone store. This one belongs to a running node, which manages membership and
+    /// synchronisation itself.
     #[error("this store belongs to a running node, which admits others and exchanges data by itself")]
     OfNode,
-    /// The running node takes no writes of entries now.
+    /// The running node does not accept writes of entries at the moment.
     #[error("{0}")]
     NotYet(String),
-    /// The named hubs, separated by commas, would end their sessions over entries.
+    /// The named hubs, separated by commas, run a release that does not support entries and would end sessions that
+    /// carry them.
     #[error("the capability entries is missing at hub {0}: upgrade each, or revoke it if it is gone")]
     OldHub(String),
     /// The store is closed, because its disk failed or its node has stopped.
@@ -203,7 +206,7 @@ impl From<WriteError> for Error {
 }
 
 impl Error {
-    /// Returns a function that adds the path of a file to an error of the system.
+    /// Returns a function that wraps an I/O error with the path of its file.
     pub(crate) fn file(path: &std::path::Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         |source| Self::File { path, source }

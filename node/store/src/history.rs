@@ -67,11 +67,11 @@ impl Store {
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Revision {
-    /// The store, person or program that wrote.
+    /// The store, user or program that made the write.
     pub by: String,
-    /// Why, in the writer's words.
+    /// The reason that the writer gave.
     pub reason: String,
-    /// When, by the writer's clock.
+    /// Time of the write, by the writer's clock.
     pub time: SystemTime,
     /// Each changed field with its new value, or `None` if the write removed it. The name of the field is empty for a
     /// value without fields. A counter has its value after this write and all that are listed before it, and a text has
@@ -180,7 +180,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Shows control characters as escapes, so that a text of another writer stays within its line.
+/// Escapes control characters, so that untrusted text from another writer stays on one line.
 fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {

@@ -1,4 +1,4 @@
-//! Where the replica of a store lives: on a thread of the store's own, or on that of a running node.
+//! The host of a store's replica: the store's own writer thread, or that of a running node.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -12,7 +12,7 @@ use driftless_core::replica::{CommitId, Replica};
 
 use crate::{Access, Error};
 
-/// What a thread owns, with the replica that keeps the entries of a store.
+/// The state of a writer thread that hosts the replica with a store's entries.
 ///
 /// A running node implements this to offer a store to programs: see [`Store::at`](crate::Store::at).
 pub trait Home: Commit + Send + 'static {
@@ -22,10 +22,10 @@ pub trait Home: Commit + Send + 'static {
     /// Returns the replica for a write.
     fn replica_mut(&mut self) -> &mut Replica;
 
-    /// Returns who waits for changes. The home wakes them after each commit that changed something.
+    /// Returns the watchers, which the implementation must wake after each commit that changed something.
     fn watchers(&mut self) -> &mut Watchers;
 
-    /// Prepares a write of entries. An error says why there can be none now.
+    /// Prepares a write of entries, or returns why entries cannot be written now.
     fn prepare(&mut self) -> Result<(), Error>;
 
     /// Returns the names of the peers that are known to have a commit on disk.
@@ -41,19 +41,19 @@ pub trait Home: Commit + Send + 'static {
     }
 }
 
-/// Those who wait for changes of a replica.
+/// Subscribers that wait for changes of a replica.
 #[derive(Debug, Default)]
 pub struct Watchers(Vec<Sender<()>>);
 
 impl Watchers {
-    /// Wakes all of them.
+    /// Wakes all watchers, and drops those whose receiver is closed.
     pub fn wake(&mut self) {
         self.0.retain(|watcher| !matches!(watcher.try_send(()), Err(TrySendError::Closed(()))));
     }
 
     /// Returns a channel that gets a signal after each change.
     pub(crate) fn add(&mut self) -> Receiver<()> {
-        // One signal that waits stands for all changes since.
+        // A capacity of one coalesces signals: a pending one covers all later changes.
         let (sender, receiver) = bounded(1);
         self.0.push(sender);
         receiver
@@ -64,7 +64,7 @@ pub(crate) type Reading = Box<dyn FnOnce(&dyn Home) + Send>;
 pub(crate) type Writing = Box<dyn FnOnce(&mut dyn Home) + Send>;
 pub(crate) type Pending = Pin<Box<dyn Future<Output = Result<(), Stopped>> + Send>>;
 
-/// The thread of a home, whatever else that owns.
+/// Type-erased handle to the writer thread of a [`Home`], on which it runs reads and writes.
 pub(crate) trait Thread: Send + Sync {
     fn read(&self, read: Reading) -> Result<(), Stopped>;
     fn write(&self, write: Writing) -> Result<(), Stopped>;
@@ -100,9 +100,9 @@ impl<T: Home> Thread for WeakHandle<T> {
 #[derive(Debug, Clone)]
 pub(crate) struct Names {
     pub(crate) namespace: String,
-    /// What a document's name has before the key.
+    /// Prefix that turns a key into its document's name.
     pub(crate) prefix: String,
-    /// The only spaces that the store holds, if its invitation limits them.
+    /// The spaces that the store replicates, if its invitation limits them.
     pub(crate) readable: Option<BTreeSet<String>>,
 }
 
@@ -116,7 +116,7 @@ impl Names {
         Ok(Document::new(Kind::Entry, &self.namespace, &format!("{}{key}", self.prefix))?)
     }
 
-    /// Returns the scope that holds a space. The spaces of a site share one.
+    /// Returns the scope that contains a space. All spaces of a site share one scope.
     pub(crate) fn scope(&self, space: &str) -> Result<Scope, Error> {
         if !driftless_core::name::is_label(space) {
             return Err(NameError::Label(space.chars().take(80).collect()).into());
@@ -124,7 +124,7 @@ impl Names {
         Ok(self.document(&format!("{space}/_"))?.scope())
     }
 
-    /// Fails if a key or prefix names a space that this store does not hold, which would otherwise look empty.
+    /// Fails if a key or prefix names a space that this store does not replicate, which would otherwise look empty.
     pub(crate) fn check_readable(&self, prefix: &str) -> Result<(), Error> {
         match (&self.readable, prefix.split_once('/')) {
             (Some(readable), Some((space, _))) if !readable.contains(space) => {

@@ -1,11 +1,12 @@
-//! A replicated, event-sourced database inside your program.
+//! An embedded, replicated, event-sourced database.
 //!
-//! A [`Store`] keeps values of your own serde types. Each write is signed and on disk when the call returns, with its
-//! writer and reason. The stores of a fleet all take writes while they are partitioned, and converge when they sync:
-//! fields are multi-value registers, and [`Counter`], [`Set`], [`List`], [`Map`] and [`Text`] are CRDTs.
+//! A [`Store`] keeps values of your own serde types. Each write is signed and durable when the call returns, and
+//! records its writer and reason. The stores of a fleet all accept writes while they are partitioned, and converge when
+//! they sync: fields are multi-value registers, and [`Counter`], [`Set`], [`List`], [`Map`] and [`Text`] are CRDTs.
 //!
-//! A [`Space`] adds [transactions](Space::transact) over [`Table`]s and [`Log`]s, a durable [change feed](Space::changes),
-//! and [`Consumer`]s with exactly-once projections. There is no consensus, so no invariant holds across stores.
+//! A [`Space`] adds [transactions](Space::transact) over [`Table`]s and [`Log`]s, a durable [change
+//! feed](Space::changes), and [`Consumer`]s with exactly-once projections. Transactions use optimistic concurrency
+//! control and are serializable within one store. There is no consensus, so no invariant holds across stores.
 //!
 //! ```
 //! use driftless_store::{Error, Store};
@@ -30,14 +31,15 @@
 //! }
 //! ```
 //!
-//! The guide `docs/STORE.md` has the merge rules, limits, costs and failure modes.
+//! The supported API is what this crate root exports. The guide `docs/STORE.md` has the merge rules, limits, costs and
+//! failure modes.
 
-/// The program in the README has to compile.
+/// Compiles the examples in the README as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 struct Readme;
 
-/// So do those in the guide.
+/// Compiles the examples in `docs/STORE.md` as doctests.
 #[cfg(all(doctest, feature = "quic"))]
 #[doc = include_str!("../../../docs/STORE.md")]
 struct Guide;

@@ -1,4 +1,4 @@
-//! The state that a store's writer thread owns: the replica, the fleet's members, and the exchanges with them.
+//! The state that a store's writer thread owns: the replica, the fleet's members, and the sync sessions with them.
 
 pub(crate) mod cache;
 pub(crate) mod identity;
@@ -31,20 +31,20 @@ const READ_BYTES: usize = 1 << 20;
 /// Events between two steps of a compaction. A step takes as long as some 30 small writes, and delays the one before it.
 const EVENTS_PER_COMPACTION_STEP: u64 = 8;
 
-/// The state of a store.
+/// The state of a standalone store, owned by its writer thread.
 pub(crate) struct Member {
     pub(crate) replica: Replica<Box<dyn Store>>,
     pub(crate) roster: Roster,
-    /// The only spaces that this store holds, if its invitation limits them.
+    /// The spaces that this store replicates, if its invitation limits them.
     pub(crate) spaces: Option<Spaces>,
     exchanges: BTreeMap<u64, Exchange>,
-    /// The heads that each peer acknowledged in exchanges of this run that have ended.
+    /// The heads that each peer acknowledged in sync sessions that have ended since the store was opened.
     acknowledged: BTreeMap<Author, BTreeMap<(Scope, ChainId), u64>>,
     watchers: Watchers,
     pub(crate) cache: Arc<ValueCache>,
-    /// The fingerprint of a directory that may be a restored backup, until a member has been heard.
+    /// Fingerprint of a directory that may be a restored backup, until the store has synced with another member.
     unconfirmed_directory: Option<Vec<u8>>,
-    /// The position at which the next step of a compaction is due. After a failure, that is not before the next start.
+    /// Log position at which the next compaction step is due. A failure disables compaction until the next start.
     compact_at: u64,
 }
 
@@ -118,7 +118,7 @@ impl Member {
         }
     }
 
-    /// Tells the fleet of this store's capabilities, and of a member that was seen to have none.
+    /// Publishes this store's capabilities to the fleet. `older` is a member that was seen to have none.
     pub(crate) fn publish_status(&mut self, older: Option<&Author>) -> Result<(), Error> {
         let key = self.replica.author();
         let mut status = Status {
@@ -141,7 +141,7 @@ impl Member {
         Ok(())
     }
 
-    /// Revokes the keys of the stores with a name. What this store has of their writes stays.
+    /// Revokes the keys of all stores with this name. Their writes that this store already has stay valid.
     pub(crate) fn remove(&mut self, name: &str, origin: &Origin) -> Result<(), Error> {
         let (authority, removed) = (self.authority()?, self.roster.keys_of(name));
         if removed.is_empty() || removed.contains(&self.replica.author()) {
@@ -164,7 +164,8 @@ impl Member {
         Ok(())
     }
 
-    /// Takes the enrolment that a peer presents, and fails unless its key is then a member. Errors call it `who`.
+    /// Merges the enrolment that a peer presents, and fails unless its key is then a member. `who` names the peer in
+    /// errors.
     pub(crate) fn admit(&mut self, who: &str, key: &Author, enrolment: &str) -> Result<(), Error> {
         if self.roster.member(key).is_none() {
             self.take_enrolment(enrolment)?;
@@ -178,7 +179,8 @@ impl Member {
         }
     }
 
-    /// Takes the records that enrol a store, as far as this one holds their scopes. Fails if they are not of this fleet.
+    /// Merges the records that enrol a store, skipping scopes that this one does not replicate. Fails if they belong to
+    /// another fleet.
     fn take_enrolment(&mut self, enrolment: &str) -> Result<(), Error> {
         let stranger = || Error::Stranger("the other store belongs to another fleet".to_owned());
         let mut records = enrolment.split(',').map(unhex).collect::<Option<Vec<_>>>().ok_or_else(stranger)?;
@@ -194,7 +196,7 @@ impl Member {
         if merged.refused.is_empty() { Ok(()) } else { Err(stranger()) }
     }
 
-    /// Begins an exchange with a member, under a number that is not in use.
+    /// Starts a sync session with a member. Returns its unique number and the first frames to send.
     pub(crate) fn begin(&mut self, peer: Peer) -> Result<(u64, Turn), Error> {
         // The exchange starts from what is durable.
         Commit::commit(self)?;
@@ -209,7 +211,8 @@ impl Member {
         Ok((number, turn))
     }
 
-    /// Takes the frames that arrived, makes their events durable, and returns what to send.
+    /// Advances sync session `number`: merges the received frames, makes their events durable, and returns what to
+    /// send.
     pub(crate) fn turn(&mut self, number: u64, arrived: Arrived) -> Result<Turn, StoreError> {
         let Some(exchange) = self.exchanges.get_mut(&number) else {
             return Ok(Turn { ended: Some("it is over".to_owned()), ..Turn::default() });
@@ -220,7 +223,7 @@ impl Member {
         Ok(self.exchanges.get_mut(&number).map(Exchange::turn).unwrap_or_default())
     }
 
-    /// Ends an exchange, and remembers what its peer has acknowledged.
+    /// Ends a sync session, and records what its peer has acknowledged.
     pub(crate) fn end(&mut self, number: u64) {
         let Some(exchange) = self.exchanges.remove(&number) else { return };
         let heads = self.acknowledged.entry(exchange.peer).or_default();
@@ -238,12 +241,13 @@ impl Member {
         connected.map(|exchange| exchange.peer).chain(earlier.map(|(peer, _)| *peer))
     }
 
-    /// Commits. `is_awaited` says that an exchange owes its peer an answer, even if nothing has changed.
+    /// Commits, and notifies sync sessions and watchers. `is_awaited` means that a session must respond to its peer
+    /// even if nothing has changed.
     fn commit_and_notify(&mut self, is_awaited: bool) -> Result<(), StoreError> {
         let mut changed = self.commit_replica()?;
         let mut has_changed = !changed.is_empty();
         self.notify_exchanges(&changed, is_awaited)?;
-        // A new or removed store changes which events count, and so what other documents show.
+        // Adding or removing a store changes which events are valid, so the affected documents must be replayed.
         while self.replica.outdated() > 0 {
             self.cache.clear();
             self.replica.execute_outdated()?;
@@ -263,14 +267,14 @@ impl Member {
         if self.replica.position() >= self.compact_at {
             self.compact_at = self.replica.position() + EVENTS_PER_COMPACTION_STEP;
             if let Err(error) = self.replica.rewrite_store(false) {
-                tracing::warn!(%error, "the store keeps its garbage until the next start");
+                tracing::warn!(%error, "compaction failed, and is disabled until the store is reopened");
                 self.compact_at = u64::MAX;
             }
         }
         Ok(())
     }
 
-    /// Commits, and returns the scopes that grew. After a failure, reads must fail too.
+    /// Commits, and returns the scopes that gained events. A failure clears the cache, so that reads fail too.
     fn commit_replica(&mut self) -> Result<BTreeSet<Scope>, StoreError> {
         let committed = self.replica.commit().inspect_err(|_| self.cache.clear())?;
         self.cache.invalidate(&self.replica);

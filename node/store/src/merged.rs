@@ -1,4 +1,4 @@
-//! Types with a merge rule of their own.
+//! CRDTs and other value types with their own merge rule.
 //!
 //! Each is an object in the replica, whose children merge one by one. Outside of a store they serialize as plain
 //! numbers, lists, maps and strings, and a store reads each of them from that plain form too.

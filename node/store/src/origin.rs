@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-/// On whose behalf, why and when a program writes.
+/// Metadata of a write: its writer, reason and time.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
     pub(crate) by: String,

@@ -50,40 +50,40 @@ pub struct Store {
     by: Arc<str>,
 }
 
-/// What all handles share.
+/// State shared by all handles to one store.
 struct Shared {
-    /// Owns the replica.
+    /// The writer thread, which owns the replica.
     thread: Box<dyn Thread>,
-    /// What only a store with a replica of its own has, and no running node.
+    /// State of a standalone store. `None` for a store that is hosted by a running node.
     own: Option<Own>,
     codec: Arc<Codec>,
     name: String,
     rules: RwLock<BTreeMap<String, Rule>>,
 }
 
-/// A replica with a writer thread of its own, which ends with the store.
+/// The parts of a standalone store: its replica's writer thread, which ends with the store, its cache and its identity.
 struct Own {
     /// `None` only while the last handle is being dropped.
     handle: Option<Handle<Member>>,
-    /// Access on the caller's thread.
+    /// Direct access to the replica from the caller's thread, bypassing the writer thread's queue.
     direct: Reader<Member>,
     cache: Arc<ValueCache>,
     /// Number of blocking writes in progress.
     writers: AtomicUsize,
     owner: Mutex<Option<Owner>>,
     identity: Identity,
-    /// The options of further stores that this one creates.
+    /// Options for the replicas that this store creates.
     options: OpenOptions,
 }
 
-/// How a call waits. Each call is written once as a future, which never yields in blocking mode.
+/// Whether a call blocks or is async. Each call is implemented once as a future, which never yields in blocking mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
     Blocking,
     Async,
 }
 
-/// Returns why a value is refused.
+/// A program's validation rule, which returns an error message if it rejects a value.
 type Rule = Arc<dyn Fn(&Value) -> Result<(), String> + Send + Sync>;
 
 impl Store {
@@ -104,16 +104,16 @@ impl Store {
         Self::start(Box::new(MemoryStore::new()), Identity::first(name)?, Self::options())
     }
 
-    /// Creates a further store of the fleet in an empty directory, from the invitation of the first one.
+    /// Creates another store of the fleet in an empty directory, using an invitation from the first store.
     ///
-    /// It is empty until it is in contact with another one.
+    /// The new store is empty until it syncs with another one.
     pub fn join(dir: impl AsRef<Path>, invitation: &Invitation) -> Result<Self, Error> {
         Self::options().join(dir, invitation)
     }
 
     /// Joins a fleet at the first start of a program, and opens the same store at every later one.
     ///
-    /// Fails with [`Error::Occupied`] if the directory holds another store than the invited one.
+    /// Fails with [`Error::Occupied`] if the directory contains a store other than the invited one.
     pub fn open_or_join(dir: impl AsRef<Path>, invitation: &Invitation) -> Result<Self, Error> {
         Self::options().open_or_join(dir, invitation)
     }
@@ -165,7 +165,7 @@ impl Store {
         Ok(Self { shared: Arc::new(Shared { thread, own, codec, name, rules: RwLock::default() }), by })
     }
 
-    /// Returns a handle that writes on behalf of a person or program. Histories show the name.
+    /// Returns a handle that writes on behalf of a user or program, whose name appears in histories.
     pub fn on_behalf_of(&self, name: &str) -> Self {
         Self { shared: self.shared.clone(), by: name.into() }
     }
@@ -175,16 +175,16 @@ impl Store {
         &self.shared.name
     }
 
-    /// Returns why a power loss could take writes that have returned, or `None` if the file system keeps them.
+    /// Returns why a power loss could lose acknowledged writes, or `None` if the file system makes them durable.
     ///
     /// The message names the remedy. A store [in memory](Store::in_memory) has no file system, and returns `None`.
     pub fn power_loss_risk(&self) -> Result<Option<PowerLossRisk>, Error> {
         self.read(|home| home.replica().store().power_loss_risk())
     }
 
-    /// Sets a rule for the entries of a space. Writes through this store that break it fail.
+    /// Sets a validation rule for the entries of a space. Writes through this store that violate it fail.
     ///
-    /// The rule holds until the store is closed. What other stores write is taken as it is.
+    /// The rule applies until the store is closed. Writes replicated from other stores are not validated.
     pub fn set_rule<T: DeserializeOwned>(
         &self,
         space: &str,
@@ -213,7 +213,8 @@ impl Store {
         self.shared.own.as_ref().map(|own| &own.identity).ok_or(Error::OfNode)
     }
 
-    /// Returns the thread of the store's own replica, for what a running node does by itself.
+    /// Returns the writer thread of a standalone store, for membership and sync. Fails for a store hosted by a node,
+    /// which manages those itself.
     pub(crate) fn member(&self) -> Result<&Handle<Member>, Error> {
         let own = self.shared.own.as_ref().ok_or(Error::OfNode)?;
         own.handle.as_ref().ok_or(Error::Closed)

@@ -15,13 +15,13 @@ use self::exchange::{Arrived, Peer, Turn};
 use crate::member::Member;
 use crate::{Error, Store};
 
-/// Time that passes for two stores once neither has anything to send. Timers then run out at once.
+/// Simulated time that passes when neither of two stores has anything to send, so that timers expire without waiting.
 const IDLE_MS: u64 = 1_000;
-/// Turns without anything to send after which two stores give up.
+/// Number of consecutive rounds with nothing to send after which an unfinished sync fails.
 const IDLE_TURNS_MAX: u32 = 8;
-/// Bytes of frames after which a turn takes no more: an eighth of the window.
+/// Approximate maximum bytes of frames per round: an eighth of the send window.
 const TURN_BYTES: usize = 128 << 10;
-/// Why an exchange that does not lead to equal stores is given up.
+/// Error message of a sync that ends without convergence.
 const UNSETTLED: &str = "one store does not accept all that the other one holds";
 
 impl Store {
@@ -54,7 +54,7 @@ impl Store {
     }
 }
 
-/// An exchange of a store, which ends when this is dropped.
+/// Guard for one side of a sync session, which ends the session when dropped.
 struct Session<'a> {
     store: &'a Store,
     number: u64,
@@ -66,12 +66,12 @@ impl<'a> Session<'a> {
         Ok((Self { store, number }, turn))
     }
 
-    /// Notes that the store has received all that its peer held.
+    /// Records that the store has received all of its peer's events.
     fn confirm_directory(&self) -> Result<(), Error> {
         Ok(self.store.member()?.write(Member::confirm_directory)??)
     }
 
-    /// Queues a turn on the store's thread, and returns its result.
+    /// Queues one round of the session on the store's writer thread, and returns a future of its result.
     fn turn(&self, arrived: Arrived) -> Result<impl Future<Output = Result<Turn, Error>>, Error> {
         let number = self.number;
         let turn = self.store.member()?.write_async(move |member| member.turn(number, arrived));
@@ -82,12 +82,12 @@ impl<'a> Session<'a> {
 impl Drop for Session<'_> {
     fn drop(&mut self) {
         let number = self.number;
-        // A store that has closed has no exchanges.
+        // A closed store has no sessions left to end.
         let _ = self.store.member().map(|member| member.write(move |member| member.end(number)));
     }
 }
 
-/// Carries frames between two stores of this process, which take their turns in parallel, until both are settled.
+/// Passes frames between two stores of this process, which process each round in parallel, until both are in sync.
 fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error> {
     let (mut now_ms, mut idle) = (0, 0);
     let mut sent = [VecDeque::new(), VecDeque::new()];
@@ -114,7 +114,7 @@ fn carry(sessions: [&Session<'_>; 2], mut turns: [Turn; 2]) -> Result<(), Error>
     }
 }
 
-/// Takes the frames for one turn. If that were a whole window, each store would be idle while the other one merges.
+/// Takes the frames for one round. With a whole window per round, each store would be idle while the other one merges.
 fn next_frames(sent: &mut VecDeque<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut bytes = 0;
     let fits = |frame: &&Vec<u8>| {

@@ -1,10 +1,10 @@
 //! The mapping between a program's values and the registers of an entry.
 //!
 //! ```text
-//! registers --read--> Node --decode--> T --encode--> Encoded --change--> Node --write--> operations
+//! registers --read--> ValueNode --decode--> T --encode--> Encoded --change--> ValueNode --write--> operations
 //! ```
 //!
-//! A [`Node`] is the merged value with its layout. A write applies to it only what the program changed, and stores
+//! A [`ValueNode`] is the merged value with its layout. A write applies to it only what the program changed, and stores
 //! only the registers that then differ. So it keeps unknown fields, concurrent changes and unrelated conflicts.
 //!
 //! The layout decides the unit of merging. A merged value must still be a value of its type, so an object whose parts
@@ -60,7 +60,7 @@ pub(crate) type Children = BTreeMap<String, Node>;
 pub(crate) enum Kind {
     /// A struct or map in one register.
     Whole,
-    /// The same for an object that has replaced a value of another shape, as the variants of an untagged enum do.
+    /// An object in one register that has replaced a value of another shape, as the variants of an untagged enum do.
     ///
     /// It is never split, because two variants would then mix.
     Variant,
@@ -199,7 +199,7 @@ impl Node {
         self.nested().to_string()
     }
 
-    /// Parses what [`Node::to_json`] returned. Malformed text, which only a faulty peer writes, reads as null.
+    /// Parses what [`ValueNode::to_json`] returned. Malformed text, which only a faulty peer writes, reads as null.
     pub(crate) fn parse(json: &[u8]) -> Self {
         Self::from_register(serde_json::from_slice(json).unwrap_or_default())
     }

@@ -1,7 +1,7 @@
-//! Five stores under random writes, exchanges, crashes and copies, beside a model of a few lines.
+//! Model-based test of five stores under random writes, syncs, crashes and copies.
 //!
-//! The model is a multi-value register: a write replaces the values that its writer sees, and an exchange keeps each
-//! value that neither side knows to be replaced.
+//! The model is a multi-value register: a write replaces the values that its writer sees, and a sync keeps each value
+//! that neither side knows to be replaced.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ const KEYS: u64 = 4;
 const STEPS: usize = 120;
 const SEEDS: u64 = 6;
 
-/// What one replica knows of one entry.
+/// The model's state of one entry at one replica.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Known {
     seen: BTreeSet<u64>,
@@ -63,7 +63,7 @@ impl Member {
         self.store.as_ref().unwrap()
     }
 
-    /// The files as they are while the store runs stand for a killed process. The store goes on from them.
+    /// Simulates a killed process by copying the running store's files and reopening the store from the copy.
     fn crash(&mut self, dir: PathBuf) {
         copy(&self.dir, &dir);
         self.store = None;
@@ -91,7 +91,7 @@ fn sync(members: &mut [Member], a: usize, b: usize) {
     merge(&mut a.model, &mut b.model);
 }
 
-/// The value that is shown, with those in conflict with it.
+/// Returns the winning value of a key together with the values that conflict with it.
 fn values(store: &Store, key: &str) -> BTreeSet<u64> {
     let shown = store.get::<u64>(key).unwrap();
     let conflicts = store.conflicts(key).unwrap();

@@ -12,7 +12,7 @@ fn sell(store: &Store, count: i64) {
     store.update(MILK, "sale", |stock: &mut Counter| stock.add(-count)).unwrap();
 }
 
-/// Settles the only conflict for its losing side, and returns the stock.
+/// Resolves the only conflict in favour of its losing side, and returns the stock.
 fn keep_the_sales(store: &Store) -> Option<i64> {
     let conflicts = store.conflicts("").unwrap();
     assert_eq!(conflicts.iter().map(|conflict| conflict.others.len()).collect::<Vec<_>>(), [1]);

@@ -1,4 +1,4 @@
-//! The examples that people copy run as they are.
+//! Runs the example programs unchanged.
 #![allow(clippy::unwrap_used, clippy::print_stdout, dead_code, missing_docs, unreachable_pub)]
 
 #[path = "../examples/copied_directory.rs"]

@@ -25,7 +25,7 @@ fn article(cents: u32, stock: i64) -> Article {
     Article { cents, stock: Counter::new(stock) }
 }
 
-/// Lets an office and a till change one value concurrently. Returns the office with the merged value.
+/// Makes an office and a till change one value concurrently. Returns the office and the merged value.
 fn merge<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(
     initial: T,
     at_office: impl FnMut(&mut T),
@@ -46,7 +46,7 @@ fn fields_in_conflict(store: &Store) -> Vec<String> {
     store.conflicts("").unwrap().into_iter().map(|conflict| conflict.field).collect()
 }
 
-/// Settles the only conflict in favour of the side that lost.
+/// Resolves the only conflict in favour of the side that lost.
 fn overrule(store: &Store) {
     let [conflict] = &store.conflicts("").unwrap()[..] else { panic!("{:?}", store.conflicts("")) };
     store.settle(conflict, &conflict.others[0], "").unwrap();

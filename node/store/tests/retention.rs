@@ -1,4 +1,4 @@
-//! Trimming a space: what stays, what readers of the history see, and stores that were away.
+//! Tests of trimming a space: what is kept, what readers of the history see, and stores that were offline.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 #[path = "support/fleet.rs"]

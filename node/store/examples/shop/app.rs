@@ -98,7 +98,7 @@ pub fn add_to_turnover(turnover: &mut Projection<'_, i64>, sale: &LogEvent<Sale>
     turnover.upsert(&sale.value.article, |cents| *cents += sale.value.cents)
 }
 
-/// Serves every third customer, with or without a link, and goes on where a crash has stopped it.
+/// Serves every third customer, with or without a link, and resumes after a crash.
 pub fn till(dir: &Path, index: usize, sales: u64, office: SocketAddr) -> Result<(), Error> {
     let store = Store::open(dir)?;
     let (shop, name, link) = (Shop::of(&store), TILLS[index], store.connect(office)?);

@@ -1,4 +1,4 @@
-//! Conflicts: the places at which concurrent writes differ, and settling them.
+//! Lists and resolves conflicts: fields to which concurrent writes gave different values.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -22,7 +22,7 @@ use crate::value::read::{Contest, Loser, Shown};
 use crate::value::{Node, ROOT};
 use crate::{Error, Store};
 
-/// The registers of an entry's labels begin with this.
+/// Path prefix of the registers that store an entry's labels.
 const LABELS: &str = "/metadata/";
 
 /// A field, or a whole entry, for which concurrent writes have different values.
@@ -33,7 +33,7 @@ pub struct Conflict {
     pub key: String,
     /// The field, with dots between the names of nested ones. It is empty for the whole entry.
     pub field: String,
-    /// The value that all stores show, and who wrote it.
+    /// The winning value, which all stores show, and its writer.
     pub shown: Side,
     /// The values that lost.
     pub others: Vec<Side>,
@@ -52,21 +52,22 @@ pub struct Side {
     pub reason: String,
     /// The time by the writer's clock.
     pub time: SystemTime,
-    /// Whether a trim has dropped the value that this side edited, so that `value` holds only parts of it at most.
+    /// Whether a trim has dropped the value that this side edited, so that `value` contains at most parts of it.
     pub is_partial: bool,
     stamp: Stamp,
     stored: Option<Node>,
 }
 
 impl Store {
-    /// Returns where concurrent writes differ, for the entries whose keys begin with a prefix.
+    /// Returns the conflicts of the entries whose keys begin with a prefix.
     ///
-    /// Every store shows the same side of each. A conflict ends with [`Store::settle`] or with a change of its field.
+    /// Every store shows the same winner for each. A conflict is resolved by [`Store::settle`] or by a change of its
+    /// field.
     pub fn conflicts(&self, prefix: &str) -> Result<Vec<Conflict>, Error> {
         block_on(self.conflicts_in(Mode::Blocking, prefix))
     }
 
-    /// Ends a conflict by giving its field the value of one side, which may bring a deleted entry back.
+    /// Resolves a conflict by giving its field the value of one side, which may restore a deleted entry.
     ///
     /// Fails with [`Error::StaleConflict`] if the field has been written since the conflict was listed, and with
     /// [`Error::PartialSide`] for a side that [is partial](Side::is_partial).
@@ -160,14 +161,14 @@ impl Conflict {
     }
 }
 
-/// Returns the origin of the last write in an earlier incarnation that no deletion had seen.
+/// Returns the origin of the last write in an earlier incarnation that was concurrent with the entry's deletion.
 fn unseen_edit(history: &[HistoryEntry], incarnation: u32) -> Option<EventOrigin> {
     let state = state_from(history, &|row| row.event.header().incarnation <= incarnation).ok()??.state;
     let values = state.registers().filter(|(path, _)| *path != DELETED_PATH).flat_map(|(_, values)| values);
     state.origin(&values.map(|value| value.stamp).max()?.id).cloned()
 }
 
-/// Finds the conflicts of one entry. It reads the history only for sides that the registers do not hold whole.
+/// Finds the conflicts of one entry. It reads the history only for sides whose value is not fully in the registers.
 struct Finder<'a> {
     replica: &'a Replica,
     codec: &'a Codec,
@@ -175,7 +176,7 @@ struct Finder<'a> {
     history: Option<Vec<HistoryEntry>>,
     /// The edits whose whole value the history no longer has.
     partial: Vec<Stamp>,
-    /// The snapshots that stand for a trimmed edit, with the origin of that.
+    /// Snapshots that replace a trimmed edit, each with that edit's origin.
     trimmed: Vec<(Stamp, EventOrigin)>,
 }
 
@@ -227,7 +228,8 @@ impl<'a> Finder<'a> {
         Ok(sides.next().map(|shown| self.conflict(ROOT, shown, sides.collect())))
     }
 
-    /// Returns the conflict of an entry that was deleted and created again with edits that had seen neither.
+    /// Returns the conflict between a recreated entry and edits of its previous incarnation that were concurrent with
+    /// the deletion.
     fn edits_of_predecessor(&mut self, merged: Option<&Node>) -> Result<Option<Conflict>, Error> {
         let state = self.entry.state.clone();
         if state.incarnation() < 2 || state.heads().len() < 2 {
@@ -252,7 +254,7 @@ impl<'a> Finder<'a> {
                 self.trimmed.push((Stamp::of(&snapshot), origin));
             }
         }
-        // The registers hold nothing of the predecessor, so they cannot stand in for a trimmed past.
+        // The registers have nothing of the previous incarnation, so they cannot substitute for trimmed history.
         let edited = self.edited(&edits, &[])?;
         let sides =
             shown.zip(edited.map(|(stamp, node)| (stamp, node.filter(|_| !self.partial.contains(&stamp)))));
@@ -284,9 +286,9 @@ impl<'a> Finder<'a> {
         Ok(conflict)
     }
 
-    /// Returns the one side that some edits form: the latest of them, and their merged value at a path.
+    /// Combines edits into one side of a conflict: the latest one's stamp, and their merged value at a path.
     ///
-    /// If trimming has removed their past, the side is partial.
+    /// If a trim has removed their history, the side is partial.
     fn edited(
         &mut self,
         edits: &BTreeSet<Stamp>,

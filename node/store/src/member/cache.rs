@@ -1,7 +1,8 @@
 //! A cache of merged values in front of the replica.
 //!
 //! Without it a `get` takes the replica's lock, usually loads a page of sled, decodes the entry's registers and merges
-//! them. The writer removes what each commit changes before anyone hears of that commit, so a hit is never stale.
+//! them. The writer invalidates what a commit changes before that commit is reported to anyone, so a hit is never
+//! stale.
 
 use std::collections::HashMap;
 use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
@@ -20,17 +21,17 @@ const OVERHEAD_BYTES: usize = 96;
 /// The incarnation of a live entry, and its merged value.
 type Merged = (u32, Option<Node>);
 
-/// Recently read values by the name of their entry. It starts again empty when it reaches its limit.
+/// Recently read values by the name of their entry. The cache is cleared when it reaches its limit.
 #[derive(Debug)]
 pub(crate) struct ValueCache(RwLock<Values>);
 
 #[derive(Debug)]
 struct Values {
-    /// Each is a [`Merged`] in bincode, which takes a tenth of the memory.
+    /// Each value is a [`CachedValue`] in bincode, which takes a tenth of the memory.
     by_name: HashMap<Box<str>, Box<[u8]>>,
     bytes: usize,
     bytes_max: usize,
-    /// The position of the replica's log up to which changed entries are removed.
+    /// Log position up to which changed entries have been invalidated.
     position: u64,
 }
 
@@ -64,7 +65,7 @@ impl ValueCache {
         bincode::options().deserialize(values.by_name.get(document.name())?).ok()
     }
 
-    /// Adds a value. The caller holds the replica, so no commit can have come between reading and adding it.
+    /// Adds a value. The caller holds the replica's lock, so no commit can come between reading and adding it.
     pub(crate) fn insert(&self, name: &str, merged: &Merged) {
         let Ok(packed) = bincode::options().serialize(merged) else { return };
         let (mut values, bytes) = (self.lock(), size(name, &packed));

@@ -1,7 +1,7 @@
-//! Who a store is: its key, the fleet of stores that it belongs to, and the proof of that.
+//! A store's identity: its key, its fleet, and the proof of its membership.
 //!
-//! Every fleet has one key pair, its *authority*, which only the first store holds. It enrols the key of every further
-//! store. The record that does so travels with the store, so others can check it without knowing the store before.
+//! Every fleet has one key pair, its *authority*, which only the first store has. It enrols the key of every other
+//! store. A store presents its enrolment record to peers, so they can verify it without knowing the store before.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,12 +19,12 @@ use crate::Error;
 
 /// The file of the identity within the directory of a store.
 const FILE: &str = "identity.json";
-/// Longest name of a store, in bytes.
+/// Maximum length of a store's name, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 
-/// What makes a program another member of a fleet. It holds a secret key: pass it on as you would a password.
+/// Credentials with which a new store joins a fleet. They contain a secret key, so treat them like a password.
 ///
-/// As text it has one line without spaces.
+/// The text form is one line without spaces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation(pub(crate) Identity);
 
@@ -32,9 +32,9 @@ pub struct Invitation(pub(crate) Identity);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Access {
-    /// It holds the space.
+    /// The store replicates and reads the space.
     Read,
-    /// It also writes to it.
+    /// The store may also write to the space.
     Write,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct Identity {
     /// The secret key of the authority, at the first store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) authority: Option<Hex<32>>,
-    /// The only spaces that the store holds, or `None` if it holds and writes all.
+    /// The spaces that the store replicates, or `None` if it replicates and writes all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) spaces: Option<Spaces>,
     /// The records that enrol the key, in hex and separated by commas. The first store writes its own when it opens.
@@ -65,7 +65,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Makes the first store of a new fleet.
+    /// Generates the identity of the first store of a new fleet.
     pub(crate) fn first(name: &str) -> Result<Self, Error> {
         let authority = SigningKey::from_bytes(&random()?);
         let fleet = authority.verifying_key().to_bytes();
@@ -80,7 +80,7 @@ impl Identity {
         })
     }
 
-    /// Makes a further store of the same fleet. Its enrolment is still missing.
+    /// Generates the identity of another store of the same fleet. The caller still has to enrol it.
     pub(crate) fn further(&self, name: &str, spaces: Option<Spaces>) -> Result<Self, Error> {
         let key = Hex(random()?);
         Ok(Self {
@@ -109,7 +109,7 @@ impl Identity {
         Author(self.key().verifying_key().to_bytes())
     }
 
-    /// The name of the document that enrols this key.
+    /// Returns the name of the document that enrols this key.
     pub(crate) fn member(&self) -> String {
         member_name(&self.author())
     }
@@ -126,14 +126,15 @@ impl Identity {
         serde_json::from_slice(&text).map(Some).map_err(malformed)
     }
 
-    /// Returns what tells the identity's file from a copy of it, also from one that has overwritten it.
+    /// Returns the inode and change time of the identity file, which distinguish it from a copy, even one that has
+    /// overwritten it.
     pub(crate) fn fingerprint(dir: &Path) -> Result<Vec<u8>, Error> {
         let path = dir.join(FILE);
         let file = fs::metadata(&path).map_err(Error::file(&path))?;
         Ok(format!("{} {}.{}", file.ino(), file.ctime(), file.ctime_nsec()).into_bytes())
     }
 
-    /// Writes the identity durably. Only the user of the program can read it.
+    /// Writes the identity file atomically and durably, readable only by its owner.
     pub(crate) fn keep(&self, dir: &Path) -> Result<(), Error> {
         let path = dir.join(FILE);
         let new = dir.join("identity.new");
@@ -180,7 +181,7 @@ impl FromStr for Invitation {
     }
 }
 
-/// Bytes that are hex digits in a file.
+/// Bytes that serialize as hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Hex<const N: usize>(pub(crate) [u8; N]);
 
@@ -213,7 +214,7 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
     Ok(bytes)
 }
 
-/// Makes a name fit for histories.
+/// Removes control characters from a store's name and limits its length. An empty name becomes `store`.
 fn clean(name: &str) -> String {
     let mut name: String = name.chars().filter(|c| !c.is_control()).collect();
     while name.len() > NAME_BYTES_MAX {

@@ -1,7 +1,7 @@
-//! Notices that the first store may have been restored from a backup.
+//! Detects that the first store may have been restored from a backup.
 //!
-//! Such a store may not know of a trim that it made after the backup. Its snapshots would bring back the keys that
-//! this trim has dropped, so it has to hear from a member before it trims again.
+//! Such a store may not know of a trim that it made after the backup. Its snapshots would resurrect the keys that this
+//! trim dropped, so it must sync with another member before it trims again.
 
 use driftless_core::store::StoreError;
 
@@ -20,7 +20,7 @@ impl Member {
         if self.is_alone() { self.confirm_directory() } else { Ok(()) }
     }
 
-    /// Records that the store has received everything that a member held.
+    /// Records that the store has received all events of another member, so that it may trim again.
     pub(crate) fn confirm_directory(&mut self) -> Result<(), StoreError> {
         let fingerprint = self.unconfirmed_directory.take();
         fingerprint.map_or(Ok(()), |fingerprint| self.replica.set_local(RECORD, Some(fingerprint)))

@@ -1,11 +1,11 @@
 //! The members of a fleet of stores, as its documents describe them.
 //!
-//! | document | written by | says |
+//! | document | written by | meaning |
 //! | --- | --- | --- |
-//! | `Hub MEMBER` | the first store | the key holds and writes everything |
-//! | `Member devices/all.MEMBER` | the first store | the key holds only the listed spaces |
+//! | `Hub MEMBER` | the first store | the key replicates and writes everything |
+//! | `Member devices/all.MEMBER` | the first store | the key replicates only the listed spaces |
 //! | `Member default/SPACE.MEMBER` | the first store | the key may write that space, as a site's node may its site's |
-//! | `HubStatus MEMBER` | that member | its capabilities, and the members that greeted it without any |
+//! | `HubStatus MEMBER` | that member | its capabilities, and the members whose handshake announced none |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub(crate) struct Enrolment {
     pub(crate) region: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) spaces: Option<Spaces>,
-    /// The inviting store's capabilities, which the invited one is taken to have until it is heard from.
+    /// The inviting store's capabilities, which are assumed for the invited one until it publishes its own.
     #[serde(default)]
     pub(crate) capabilities: Vec<String>,
 }
@@ -94,7 +94,7 @@ impl Roster {
         self.statuses.get(&member_name(key))
     }
 
-    /// Returns the names of the members that lack a capability, as far as anybody has noticed.
+    /// Returns the names of the members that are known to lack a capability.
     pub(crate) fn lacking(&self, capability: Capability) -> Vec<String> {
         let older: BTreeSet<&String> = self.statuses.values().flat_map(|status| &status.older).collect();
         let lacks = |(key, enrolment): &&(Author, Enrolment)| {
@@ -133,7 +133,7 @@ pub(crate) fn enrolling(identity: &Identity) -> Result<Vec<(Document, Enrolment)
     Ok(documents)
 }
 
-/// Returns the scopes that stores with these limits all hold.
+/// Returns the scopes that all of these stores replicate. Each is given by its spaces, or `None` if it has all.
 pub(crate) fn interest<'a>(limits: impl IntoIterator<Item = Option<&'a Spaces>>) -> Interest {
     let limits = limits.into_iter().flatten().map(|spaces| BTreeSet::from_iter(spaces.keys()));
     let Some(spaces) = limits.reduce(|common, spaces| &common & &spaces) else { return Interest::All };

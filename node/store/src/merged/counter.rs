@@ -1,4 +1,4 @@
-//! A number whose concurrent additions all count. [`crate::value::counter`] has its stored form.
+//! A counter CRDT, which keeps all concurrent additions. [`crate::value::counter`] has its stored form.
 
 use std::fmt;
 

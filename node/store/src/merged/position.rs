@@ -1,18 +1,20 @@
-//! Positions of list elements: strings of base-62 digits that sort between those of their neighbours.
+//! Positions of list elements (fractional indexing): strings of base-62 digits that sort between those of their
+//! neighbours.
 //!
-//! A position is `PREFIX TAG STEP SALT`. The tag is random for each run of a store. An element that is
-//! inserted next to one with the same tag shares its prefix and takes the next step, so a run of insertions stays
-//! together when it merges with a concurrent run at the same place.
+//! A position is `PREFIX TAG STEP SALT`. The tag is random each time a store is opened. An element that is inserted
+//! next to one with the same tag shares its prefix and takes the next step, so consecutive insertions are not
+//! interleaved with concurrent ones at the same index.
 
 /// The digits of positions, in the order of their bytes.
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// Digits of the prefix at either end of a list, where it counts.
+/// Number of prefix digits that are incremented or decremented for an insertion at either end of a list.
 const COUNTING: usize = 8;
 /// Digits of the tag.
 pub(crate) const TAG: usize = 6;
-/// Digits of the step within a run.
+/// Number of digits of the step, which orders consecutive insertions with one tag.
 const STEP: usize = 3;
-/// Random digits at the end, which keep a position that is used again from meeting edits of its earlier element.
+/// Number of random digits at the end, which keep a reused position from receiving concurrent edits of its earlier
+/// element.
 const SALT: usize = 2;
 
 /// Returns a random tag.
@@ -48,10 +50,12 @@ fn in_run(neighbour: &str, tag: &str, step: i64) -> Option<String> {
     run.ends_with(tag).then(|| format!("{run}{}{}", digits_of(next, STEP), random(SALT)))
 }
 
-/// Returns digits other than 0, because a position that ended with 0 would leave no room before it.
+/// Returns `count` random digits other than 0, because nothing could be inserted directly before a position that ends
+/// with 0.
 fn random(count: usize) -> String {
     let mut bytes = vec![0; count];
-    // Without random numbers a position can meet another writer's. The two elements are then listed as a conflict.
+    // Without random numbers a position can collide with another writer's. The two elements are then listed as a
+    // conflict.
     let _ = getrandom::fill(&mut bytes);
     bytes.iter().map(|byte| char::from(DIGITS[1 + usize::from(*byte) % 61])).collect()
 }

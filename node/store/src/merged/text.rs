@@ -16,9 +16,11 @@ use crate::value::{Kind, Node};
 const EDITS_MAX: usize = 1_000;
 /// Bytes of inserted and since deleted text above which a write does the same.
 const DELETED_BYTES_MAX: usize = 48 << 10;
-/// Most differing words for which an assignment is compared word by word. A larger one is a single replacement.
+/// Maximum number of differing words for which an assignment is diffed word by word. A larger change is a single
+/// replacement.
 const DIFF_WORDS_MAX: usize = 8_000;
-/// Most consecutive differing words that count as corrections of single words. More are one rewritten passage.
+/// Maximum number of consecutive differing words that are diffed as corrections of single words. More count as one
+/// rewritten passage.
 const PAIRED_WORDS_MAX: usize = 3;
 
 /// A string whose concurrent edits merge character by character, as in a shared editor.

@@ -1,4 +1,4 @@
-//! A wrapper that keeps a value from merging inside.
+//! A wrapper that makes a value merge atomically instead of field by field.
 
 use std::ops::{Deref, DerefMut};
 

@@ -1,4 +1,5 @@
-//! Consumers: a cursor in a log that commits together with a local projection, so that each event counts once.
+//! Consumers: a cursor in a log that commits together with a local projection, so that each event is applied exactly
+//! once.
 //!
 //! Both are local records of the replica, which are not replicated:
 //!
@@ -23,9 +24,9 @@ use crate::value::Node;
 use crate::value::context::Location;
 use crate::{Cursor, Error, Log, LogEvent, Store};
 
-/// Most events between two commits of a consumer.
+/// Maximum number of events between two commits of a consumer.
 const BATCH_EVENTS_MAX: u64 = 4_096;
-/// Most keys that one commit changes beside the cursor, and so that one event may change.
+/// Maximum number of projection keys that one commit, and therefore one event, may change.
 const BATCH_ROWS_MAX: usize = BATCH_KEYS_MAX - 1;
 /// Bytes of changed values above which a consumer commits.
 const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -65,7 +66,7 @@ type Rows = BTreeMap<String, Option<String>>;
 /// The projection of a consumer, as the handler of one event reads and changes it.
 pub struct Projection<'a, V> {
     store: &'a Store,
-    /// What the local keys of the rows begin with.
+    /// Prefix of the local record names of the projection's rows.
     prefix: &'a str,
     /// The changes of earlier events that are not committed yet.
     batch: &'a Rows,
@@ -120,16 +121,17 @@ impl<T, V> Consumer<T, V> {
         Ok(block_on(self.progress(Mode::Blocking))?.cursor)
     }
 
-    /// Empties the projection, and makes the consumer go on after `cursor`, usually [`Cursor::START`].
+    /// Empties the projection, and makes the consumer resume after `cursor`, usually [`Cursor::START`].
     ///
     /// It refuses an expired cursor, because the projection may be all that is left of trimmed events.
     pub fn reset(&self, cursor: Cursor) -> Result<(), Error> {
         block_on(self.reset_in(Mode::Blocking, Some(cursor)))
     }
 
-    /// Keeps the projection, and makes the consumer go on after `cursor`.
+    /// Keeps the projection, and makes the consumer resume after `cursor`.
     ///
-    /// [`Space::oldest`](crate::Space::oldest) of a trimmed space only skips what is gone, so no event counts twice.
+    /// Seeking to [`Space::oldest`](crate::Space::oldest) of a trimmed space only skips the trimmed events, so no event
+    /// is applied twice.
     pub fn seek(&self, cursor: Cursor) -> Result<(), Error> {
         let (id, scope, space) = (self.id()?, self.log.space.scope()?, self.log.space.name.clone());
         self.store().write(move |home| {
@@ -364,7 +366,8 @@ impl Batch {
     }
 }
 
-/// Returns the last position that all consumers with a prefix of their ids have read whole, and the name of the slowest.
+/// Returns the last log position that all consumers whose ids start with `prefix` have fully read, and the name of the
+/// slowest.
 pub(super) fn slowest(replica: &Replica, prefix: &str) -> Result<Option<(u64, String)>, Error> {
     let position = |record: &String| {
         let id = &record["consumer/".len()..];

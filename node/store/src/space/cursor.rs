@@ -22,23 +22,24 @@ const PAGE_BYTES: usize = 128 << 10;
 pub struct Cursor {
     /// The position of the last event that was read.
     pub(crate) position: u64,
-    /// Number of that event's appends that were read, or 0 if it was read whole.
+    /// Number of that event's appends that were read, or 0 if all were.
     pub(crate) appends: u64,
-    /// Identifies the store and that event, so that another history at the same position is noticed.
+    /// Checksum of the store and that event, which detects a different history at the same position.
     check: u64,
-    /// A digest of the revocations and forks that were known.
+    /// Digest of the revocations and forks that were known when the cursor was issued.
     revocations: u64,
-    /// Number of events up to here that had no effect.
+    /// Number of invalidated events up to this position. A change shows that events already read were withdrawn.
     skipped: u64,
     /// A digest of the trims whose loss [`Space::oldest`](crate::Space::oldest) has accepted, until the cursor is past them.
     trims: u64,
 }
 
-/// Events after a cursor.
+/// One page of events after a cursor.
 pub(crate) struct Page {
-    /// The events with effect, each with the cursor after it.
+    /// The valid events, each with the cursor after it.
     pub(crate) events: Vec<(HistoryEntry, Cursor)>,
-    /// Whether `events` are instead all earlier ones that have no effect, some of which have lost it since they were read.
+    /// Whether `events` instead lists all earlier invalidated events, because some were invalidated after they were
+    /// read.
     pub(crate) is_withdrawal: bool,
     pub(crate) next: Cursor,
     pub(crate) is_last: bool,
@@ -57,14 +58,15 @@ impl Cursor {
         Self { trims: trims(replica, scope), ..self }
     }
 
-    /// Returns the cursor that a reader at `self` has after it seeks `wanted`. Accepting a trim repeats no event.
+    /// Returns the cursor of a reader at `self` after it seeks to `wanted`. Seeking only to accept a trim keeps the
+    /// position, so no event repeats.
     pub(crate) fn sought(self, wanted: Self) -> Self {
         if wanted.position == 0 && wanted.trims != 0 { Self { trims: wanted.trims, ..self } } else { wanted }
     }
 
     pub(crate) fn latest(replica: &Replica, scope: &Scope) -> Result<Self, Error> {
         let revocations = revocations(replica, scope);
-        // The log reads only forwards, so this looks for its last record in ever longer stretches.
+        // The log can only be read forwards, so search for its last record in exponentially growing ranges.
         let (mut after, mut span) = (replica.position(), 1);
         while after > 0 && replica.events(scope, after, 1)?.entries.is_empty() {
             (after, span) = (after.saturating_sub(span), span * 2);
@@ -114,7 +116,7 @@ impl Cursor {
         Ok(Page { events, is_withdrawal: false, next, is_last: read.end })
     }
 
-    /// Returns the position of the last event that was read whole.
+    /// Returns the position of the last event that was fully read.
     pub(crate) fn read_through(self) -> u64 {
         self.position - u64::from(self.appends > 0)
     }
@@ -166,7 +168,7 @@ fn trims(replica: &Replica, scope: &Scope) -> u64 {
     replica.trimmed_through(scope) ^ replica.trim_epoch(scope).rotate_right(16)
 }
 
-/// Returns a digest that changes whenever events of the scope may have lost their effect, or 0 if none has.
+/// Returns a digest that changes whenever events of the scope may have been invalidated, or 0 if none can have been.
 fn revocations(replica: &Replica, scope: &Scope) -> u64 {
     let (authority, vector) = (replica.authority(), replica.vector(scope));
     let doubted = vector.iter().filter(|(chain, head)| {

@@ -28,9 +28,9 @@ pub struct Commit {
     pub reason: String,
     /// The time by the writer's clock.
     pub time: SystemTime,
-    /// What it wrote, by full key. Conflicts may have kept some of it from being shown.
+    /// The commit's changes, by full key. Some may have lost a conflict and not be visible.
     pub changes: Vec<(String, EntryChange)>,
-    /// Whether this is instead the notice that earlier commits count no more, because their store was removed.
+    /// Whether this is instead a notice that earlier commits were invalidated, because their store was removed.
     ///
     /// `changes` then lists the withdrawn writes up to here, which may include some that the feed never returned.
     pub is_withdrawn: bool,
@@ -50,7 +50,7 @@ pub enum EntryChange {
     Appended(Value),
 }
 
-/// Reads the pages of a space's history, and waits for more if it follows.
+/// Reads a space's history page by page. In follow mode it waits for new commits at the end.
 pub(super) struct Pages {
     pub(super) space: Space,
     /// The position after the last page.
@@ -73,7 +73,8 @@ impl Pages {
         }
     }
 
-    /// Returns the next page. After `None` a later call looks for new commits, and after an error it returns `None`.
+    /// Returns the next page. After `None`, a later call checks for new commits. After an error, it always returns
+    /// `None`.
     pub(super) async fn next(&mut self, mode: Mode) -> Option<Result<Page, Error>> {
         if self.has_failed || (!self.follows && std::mem::take(&mut self.is_at_end)) {
             return None;

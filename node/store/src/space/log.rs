@@ -98,7 +98,7 @@ impl<T> fmt::Debug for Log<T> {
 
 /// The events of a log after a cursor: see [`Log::read`].
 ///
-/// The iterator ends at the last event that the store has, unless it [follows](LogEvents::follow). It goes on after
+/// The iterator ends at the last event that the store has, unless it [follows](LogEvents::follow). It continues after
 /// [`Error::Decode`] and [`Error::Withdrawn`], and any other error ends it.
 pub struct LogEvents<T> {
     log: Log<T>,

@@ -9,12 +9,13 @@ use driftless_core::replica::{CommitId, Replica};
 
 use crate::{Error, Store};
 
-/// The first and the longest pause between two checks for an acknowledgement.
+/// Initial and maximum delay between two checks for an acknowledgement.
 const PAUSES: (Duration, Duration) = (Duration::from_micros(500), Duration::from_millis(20));
 
-/// Names writes that are durable at this store, for [`Store::wait_for`].
+/// Identifies writes that are durable at this store, for [`Store::wait_for`].
 ///
-/// The receipt of a transaction that changed nothing names all that its space held, which includes what it read.
+/// The receipt of a transaction that changed nothing covers everything in its space at that time, which includes what
+/// it read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipt(pub(crate) Vec<CommitId>);
 
@@ -36,9 +37,9 @@ impl Receipt {
 }
 
 impl Store {
-    /// Returns a receipt for all entries and logs that this store holds now.
+    /// Returns a receipt for all current entries and logs of this store.
     ///
-    /// Only a peer that holds all of their spaces can acknowledge it.
+    /// Only a peer that replicates all of their spaces can acknowledge it.
     pub fn receipt(&self) -> Result<Receipt, Error> {
         let codec = self.codec().clone();
         self.read(move |home| {
@@ -96,7 +97,7 @@ pub(crate) async fn poll_async(
     let (sender, outcome) = bounded(1);
     thread::spawn(move || {
         let outcome = poll(timeout, || Ok(sender.is_closed() || is_done()?));
-        // The store must be free to close by the time that the caller goes on.
+        // Release the store handle before the caller resumes, so that the caller can close the store.
         drop(is_done);
         drop(sender.try_send(outcome));
     });

@@ -23,19 +23,19 @@ const STEP_BYTES: usize = 1 << 20;
 pub struct Trimmed {
     /// The number of writes that were dropped. A transaction has one for each entry and log.
     pub writes: u64,
-    /// The consumer, as `SPACE/LOG/NAME`, that has not read further writes which were old enough.
+    /// The consumer, as `SPACE/LOG/NAME`, whose unread events stopped the trim before the retention horizon.
     pub held_back_by: Option<String>,
 }
 
 impl Space {
     /// Drops the commits, log events and deleted keys that are older than `keep`, and compacts the store's files.
     ///
-    /// Present values and conflicts stay, and so does what a consumer at this store has not read. Every other store
-    /// drops the same when it next syncs, and receives a snapshot of each entry that was last written or
-    /// trimmed before the horizon, or has lost a write.
+    /// Current values and conflicts stay, and so does what a consumer at this store has not read. Every other store
+    /// drops the same when it next syncs, and receives a snapshot of each entry that was last written or trimmed before
+    /// the horizon, or has lost a write.
     ///
-    /// Only the first store can do this, and only while no member runs release 0.2.0. Reads and writes of other
-    /// threads go on between its steps.
+    /// Only the first store can do this, and only while no member runs release 0.2.0. Reads and writes of other threads
+    /// continue between its steps.
     pub fn trim(&self, keep: Duration) -> Result<Trimmed, Error> {
         block_on(self.trim_in(Mode::Blocking, keep))
     }
@@ -51,7 +51,7 @@ impl Space {
         self.store.read(move |home| Cursor::oldest(home.replica(), &scope))
     }
 
-    /// Returns a cursor that goes on where an expired one stopped, with the commits that trimming has left.
+    /// Returns a cursor that resumes where an expired one stopped, skipping the trimmed commits.
     pub fn skip_trimmed(&self, cursor: Cursor) -> Result<Cursor, Error> {
         let scope = self.scope()?;
         self.store.read(move |home| cursor.skip_trimmed(home.replica(), &scope))

@@ -21,7 +21,8 @@ use crate::value::encode::Encoded;
 use crate::value::{Children, Kind, Node};
 use crate::{Error, Log, Receipt, Space, Store, Table, Version};
 
-/// Most attempts of a transaction. Each one that fails has lost to another write, so the store still makes progress.
+/// Maximum number of attempts of a transaction. Each failed one has lost to another write, so the store as a whole
+/// still makes progress.
 const ATTEMPTS_MAX: u32 = 10_000;
 
 /// The result of a transaction that is durable at this store.
@@ -300,7 +301,8 @@ impl Store {
                         return Ok(Committed { value, receipt });
                     }
                 }
-                // The closure may have failed because its reads were of different moments.
+                // The closure may have failed because it read an inconsistent state, so return its error only if its
+                // reads are still current.
                 Err(error) if self.read_in(mode, move |home| draft.is_current(home)).await? => {
                     return Err(error);
                 }

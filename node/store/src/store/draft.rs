@@ -22,10 +22,10 @@ use crate::value::write;
 use crate::value::{Node, ROOT};
 use crate::{Access, Error};
 
-/// Most events that one transaction appends to one log.
+/// Maximum number of events that one transaction appends to one log.
 const APPENDS_MAX: usize = 16_384;
 
-/// The entries that a transaction has read, and what it has made of them.
+/// The read set and the buffered writes of a transaction.
 #[derive(Default)]
 pub(crate) struct Draft {
     pub(crate) entries: BTreeMap<Document, Pending>,
@@ -33,16 +33,16 @@ pub(crate) struct Draft {
     pub(crate) appends: BTreeMap<Document, Vec<String>>,
 }
 
-/// An entry within a transaction.
+/// An entry within a transaction: its state as read, and its buffered new value.
 pub(crate) struct Pending {
     pub(crate) read: Entry,
     pub(crate) shown: Shown,
     pub(crate) exists: bool,
     pub(crate) value: Option<Node>,
     pub(crate) is_written: bool,
-    /// The paths whose conflicts the write ends even if it leaves them unchanged.
+    /// Paths whose conflicts the write resolves even if it leaves their values unchanged.
     pub(crate) confirmed: Vec<String>,
-    /// The baselines of the merged types that were written, to go back to if the transaction does not commit.
+    /// Previous baselines of the merged types that were written, which are restored if the transaction does not commit.
     undo: Vec<(Source, Baseline)>,
 }
 

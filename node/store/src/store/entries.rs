@@ -19,7 +19,8 @@ use crate::Error;
 use crate::value::encode::{Encoded, encode};
 
 impl Store {
-    /// Sets an entry to a value, which is durable when the call returns. The reason is for people, and may be empty.
+    /// Sets an entry to a value, which is durable when the call returns. The reason is free text for the history, and
+    /// may be empty.
     ///
     /// Only fields that differ are written, so concurrent changes of other fields stay. A counter, set, list or text
     /// that was read from this entry writes the changes made to it since. Fields that the value's struct does not
@@ -58,7 +59,7 @@ impl Store {
             Write::new(self.names().document(key)?, patch, &origin.by, origin.time_ms).because(reason);
         self.write(move |home| {
             home.prepare()?;
-            // Naming the node's key selects the writer epoch that is never retired: see `Replica::add_author`.
+            // Naming the node's key selects the writer epoch that is never fenced: see `Replica::add_author`.
             write.author = Some(home.replica().author());
             home.replica_mut().write(write).map(drop).map_err(|error| write_error(&codec.names, error))
         })?

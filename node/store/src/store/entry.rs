@@ -21,7 +21,7 @@ use crate::value::decode::decode;
 use crate::value::read::Shown;
 use crate::{Error, Store};
 
-/// Most ignored fields, and most invalid merges, that a store remembers. It does not record further ones.
+/// Maximum number of ignored fields, and of invalid merges, that a store tracks. Further ones are not recorded.
 const REMEMBERED_MAX: usize = 16_384;
 
 /// The version of an entry, for [`Transaction::expect`](crate::Transaction::expect).
@@ -76,11 +76,11 @@ impl Entry {
     }
 }
 
-/// What one run of a store needs to convert between entries and the program's values.
+/// Converts between entries and the program's values, for as long as a store is open.
 #[derive(Debug)]
 pub(crate) struct Codec {
     pub(crate) names: Names,
-    /// The name under which this run adds to counters and edits texts.
+    /// Unique name under which this store adds to counters and edits texts until it is closed.
     pub(crate) writer: String,
     tag: [u8; position::TAG],
     fleet: Location,
@@ -227,7 +227,7 @@ pub(crate) fn sides(
     sides
 }
 
-/// Returns the state of an entry as a store had it that knew these events and their ancestors.
+/// Returns the state of an entry after only these events and their causal ancestors.
 pub(crate) fn state_after(history: &[HistoryEntry], events: &[EventId]) -> Result<DocumentState, PastError> {
     let mut wanted = BTreeSet::from_iter(events.iter().copied());
     // The history is in causal order, so each event is met before its dependencies.

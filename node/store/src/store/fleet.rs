@@ -10,7 +10,7 @@ use crate::origin::now_ms;
 use crate::{Access, Error, Invitation};
 
 impl Store {
-    /// Creates a further store of the fleet in an empty directory, with everything that this one holds.
+    /// Creates another store of the fleet in an empty directory, with a copy of this one's data.
     ///
     /// Both are writable, also while they are partitioned. Only the first store of a fleet can do this.
     pub fn replica(&self, dir: impl AsRef<Path>) -> Result<Self, Error> {
@@ -20,14 +20,14 @@ impl Store {
         Ok(copy)
     }
 
-    /// Enrols a further store with access to everything, for [`Store::join`] on any machine.
+    /// Enrols another store with access to everything, and returns its invitation for [`Store::join`] on any machine.
     ///
     /// Only the first store can do this.
     pub fn invite(&self, name: &str) -> Result<Invitation, Error> {
         self.enrol(name, None)
     }
 
-    /// Enrols a further store that holds only some spaces, and may write only where it has [`Access::Write`].
+    /// Enrols another store that replicates only some spaces, and may write only where it has [`Access::Write`].
     ///
     /// Every other store enforces both: it sends the device nothing else, and refuses its other writes. Only the first
     /// store can do this, and only while no member runs release 0.2.0, which would send the device everything.
@@ -57,8 +57,8 @@ impl Store {
 
     /// Removes the stores with a name from the fleet, such as one on a stolen device.
     ///
-    /// The writes that this store has received from them stay valid, and all others are withdrawn once a store has
-    /// heard of the removal. Only the first store can do this.
+    /// Their writes that this store has received stay valid. All others are withdrawn at each store once it learns of
+    /// the removal. Only the first store can do this.
     pub fn remove(&self, name: &str, reason: &str) -> Result<(), Error> {
         let (name, origin) = (name.to_owned(), self.origin(reason));
         self.member()?.write(move |member| member.remove(&name, &origin))?

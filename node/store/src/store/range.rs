@@ -42,7 +42,7 @@ pub(super) fn with_prefix(names: &Names, prefix: &str) -> EntryRange {
 }
 
 impl<T: DeserializeOwned> Range<T> {
-    /// Scans the full keys that begin with `prefix`. The bounds and the returned keys lack their first part `table`.
+    /// Scans the full keys that begin with `prefix`. The bounds and the returned keys omit the leading `table`.
     pub(crate) fn new<'k>(store: &Store, prefix: &str, table: &str, keys: impl RangeBounds<&'k str>) -> Self {
         let hidden = format!("{}{table}", store.names().prefix);
         let name = |key: &&str| format!("{hidden}{key}");

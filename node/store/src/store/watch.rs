@@ -1,4 +1,4 @@
-//! Following the changes of entries, as an iterator or as a stream.
+//! Watches on entries, as an iterator or as a stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -18,7 +18,7 @@ use super::range::with_prefix;
 use crate::home::{Home, Names};
 use crate::{Error, Store};
 
-/// Most changes or entries that one read of the replica takes.
+/// Maximum number of changes or entries per read of the replica.
 const CHANGES_MAX: usize = 1_024;
 
 /// An entry that changed.
@@ -31,21 +31,21 @@ pub struct Change<T> {
     pub value: Option<T>,
 }
 
-/// A look at the replica that is under way.
+/// A poll of the replica for changes that is in progress.
 type Looking = Pin<Box<dyn Future<Output = Result<News, Error>> + Send>>;
 
 /// The changes of the entries whose names begin with a prefix: see [`Store::watch`].
 ///
-/// As an iterator it blocks until the next change; [`Watch::stream`] is for async code. Changes that follow each other quickly may arrive as one,
-/// with the last value. A watch that was away for long gets what differs by then. It ends only after an error of the
-/// disk.
+/// As an iterator it blocks until the next change; [`Watch::stream`] is for async code. Changes in quick succession may
+/// be coalesced into one, with the last value. A watch that falls far behind gets the difference to the current state.
+/// It ends only after a disk error.
 pub struct Watch<T> {
     store: Store,
     signal: Pin<Box<Receiver<()>>>,
     wanted: Wanted,
-    /// Position in the replica's log up to which all changes were taken.
+    /// Log position up to which all changes have been read.
     position: u64,
-    /// The entries that exist as the program knows them, each with a digest of its registers.
+    /// The existing entries as last reported to the program, each with a digest of its registers.
     known: BTreeMap<String, u64>,
     ready: VecDeque<(String, Option<Entry>)>,
     pending: Option<Looking>,
@@ -63,17 +63,17 @@ impl Store {
     }
 }
 
-/// What a look at the replica found.
+/// The changes that one poll of the replica found.
 struct News {
     position: u64,
     changes: BTreeMap<String, Option<Entry>>,
-    /// The keys of all entries that exist, if the replica no longer keeps which ones were deleted.
+    /// Keys of all existing entries. Set after a full scan, which cannot see deletions directly.
     existing: Option<BTreeSet<String>>,
 }
 
 impl<T: DeserializeOwned> Watch<T> {
     pub(crate) fn begin(store: &Store, prefix: &str) -> Result<(Vec<(String, T)>, Self), Error> {
-        // The signal comes first, so no change escapes between the list and the watch.
+        // Subscribe before listing, so that no change is lost between the list and the watch.
         store.names().check_readable(prefix)?;
         let signal = store.write(|home| home.watchers().add())?;
         let wanted = Wanted { names: store.names().clone(), prefix: prefix.to_owned() };
@@ -99,7 +99,7 @@ impl<T: DeserializeOwned> Watch<T> {
         Ok((entries, watch))
     }
 
-    /// Returns the same as a stream.
+    /// Converts the watch into a stream, for async code.
     pub fn stream(self) -> WatchStream<T> {
         WatchStream(self)
     }
@@ -123,7 +123,7 @@ impl<T: DeserializeOwned> Watch<T> {
         Some(entry.map(|entry| self.store.live_value(&entry)).transpose().map(|value| Change { key, value }))
     }
 
-    /// Returns what to do on the thread of the store to find the next changes.
+    /// Returns a closure that reads the next changes from the replica.
     fn look(&self) -> impl FnOnce(&dyn Home) -> Result<News, Error> + Send + 'static {
         let wanted = self.wanted.clone();
         let position = self.position;
@@ -193,7 +193,7 @@ impl<T: DeserializeOwned> Stream for WatchStream<T> {
     }
 }
 
-/// Waits until there is news.
+/// Waits until there are changes after `position`, and returns them.
 async fn next(store: Store, signal: Receiver<()>, wanted: Wanted, mut position: u64) -> Result<News, Error> {
     loop {
         let wanted = wanted.clone();
@@ -207,7 +207,7 @@ async fn next(store: Store, signal: Receiver<()>, wanted: Wanted, mut position: 
     }
 }
 
-/// The entries that a watch follows.
+/// Selects the entries that a watch follows.
 #[derive(Clone)]
 struct Wanted {
     names: Names,
@@ -215,14 +215,15 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Returns what changed after a position.
+    /// Returns the changes after a log position, falling back to a scan if the replica's change list no longer reaches
+    /// back that far.
     fn news(&self, home: &dyn Home, position: u64) -> Result<News, Error> {
         let replica = home.replica();
         let Ok(changed) = replica.changes(position, CHANGES_MAX) else {
             return self.changed_after(home, position);
         };
         let mut changes = BTreeMap::new();
-        // With fewer changes than were asked for, everything durable has been seen.
+        // Fewer changes than the limit means that all durable ones were read.
         let seen = if changed.len() < CHANGES_MAX { Some(replica.position()) } else { None };
         let position = seen.or(changed.last().map(|change| change.position)).unwrap_or(position);
         for document in changed.into_iter().map(|change| change.document) {
@@ -235,7 +236,7 @@ impl Wanted {
         Ok(News { position, changes, existing: None })
     }
 
-    /// Finds the same by a scan of the entries.
+    /// Finds the changes after a log position by scanning all matching entries.
     fn changed_after(&self, home: &dyn Home, position: u64) -> Result<News, Error> {
         let (mut range, mut changes, mut existing) =
             (with_prefix(&self.names, &self.prefix), BTreeMap::new(), BTreeSet::new());

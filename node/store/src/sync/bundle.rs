@@ -1,4 +1,4 @@
-//! Files that people carry between stores without a connection.
+//! Offline synchronisation by bundle files, for stores without a connection.
 
 use std::fs::File;
 use std::io::{BufWriter, Read, Write};
@@ -15,7 +15,7 @@ use crate::{Error, Store};
 const READ_BYTES: usize = 64 << 10;
 
 impl Store {
-    /// Writes everything that this store holds to a file, for stores without a connection.
+    /// Writes all of this store's events to a bundle file, for stores without a connection.
     pub fn export(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let path = path.as_ref();
         let mut exporter = self.member()?.read(move |member| {
@@ -50,7 +50,7 @@ impl Store {
         file.sync_all().map_err(Error::file(path))
     }
 
-    /// Takes what a file of [`Store::export`] holds and this store lacks. Returns the number of new events.
+    /// Imports the events of a file from [`Store::export`] that this store lacks. Returns the number of new events.
     pub fn import(&self, path: impl AsRef<Path>) -> Result<u64, Error> {
         let path = path.as_ref();
         let mut file = File::open(path).map_err(Error::file(path))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::{Error, Store};
 
-/// Most bytes of one read or write. A link that passes fewer within the timeout counts as silent.
+/// Maximum bytes per read or write. A link that transfers fewer within the timeout counts as stalled.
 const CHUNK_BYTES: usize = 4 << 10;
 
 impl Store {

@@ -1,7 +1,7 @@
-//! One exchange with another store: the engine of the sync protocol, with one session.
+//! One sync session with another store: a sync protocol engine with a single session.
 //!
-//! The engine runs where the replica is, because it merges into it. The transport passes it the frames that arrived,
-//! and gets those to send.
+//! The engine runs on the writer thread, because it merges into the replica. The transport drives it in rounds: it
+//! passes in the frames that arrived, and gets back those to send.
 
 use driftless_core::ids::Author;
 use driftless_core::name::Scope;
@@ -14,16 +14,16 @@ use driftless_sync::proto::{
 use crate::Receipt;
 use crate::member::identity::member_name;
 
-/// An exchange has one session.
+/// Id of the only session of each engine.
 const SESSION: SessionId = SessionId(1);
-/// Most bytes of events in flight.
+/// Send window: maximum bytes of events in flight.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// The other store of an exchange.
+/// The other store of a sync session.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Peer {
     pub(crate) key: Author,
-    /// Whether this store is the one that speaks first.
+    /// Whether this store acts as the dialler, which sends its handshake first.
     pub(crate) is_dialled: bool,
     /// Whether the other store is in this process, so that the link needs no flow control.
     pub(crate) is_local: bool,
@@ -38,47 +38,47 @@ pub(crate) struct Exchange {
     pub(crate) peer: Author,
     outputs: Vec<Output>,
     now_ms: u64,
-    /// The head of each shared chain when the exchange began.
+    /// Head of each shared chain when the session began.
     initial: Vec<CommitId>,
-    /// Number of those that the peer has acknowledged, counted from the first.
+    /// Length of the prefix of `initial` that the peer has acknowledged.
     acknowledged: usize,
-    /// Whether the peer has said that it is settled, which it does only after comparing.
+    /// Whether the peer has reported that its side is in sync, which it does only after comparing scopes.
     has_peer_compared: bool,
 }
 
-/// What has arrived since the last turn.
+/// Input of one round of a sync session: what has arrived since the last round.
 #[derive(Debug, Default)]
 pub(crate) struct Arrived {
     pub(crate) frames: Vec<Vec<u8>>,
-    /// Whether the peer has said, now or earlier, that its side is settled.
+    /// Whether the peer has reported, now or earlier, that all of its initial events are acknowledged.
     pub(crate) is_peer_settled: bool,
-    /// The clock of the exchange.
+    /// Current time on the session's clock.
     pub(crate) now_ms: u64,
 }
 
-/// What an exchange wants after a turn.
+/// Output of one round of a sync session.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     /// Frames to send, in order.
     pub(crate) frames: Vec<Vec<u8>>,
-    /// Whether the peer has acknowledged everything that this store held when the exchange began.
+    /// Whether the peer has acknowledged every event that this store had when the session began.
     pub(crate) is_settled: bool,
     /// Whether this store has refused events of the peer as invalid.
     pub(crate) has_refused: bool,
-    /// When to take the next turn even if nothing arrives, by the clock of the exchange.
+    /// Time on the session's clock at which to run the next round even if nothing arrives.
     pub(crate) next_ms: Option<u64>,
-    /// Why the exchange is over, if it is.
+    /// The close reason, if the session has ended.
     pub(crate) ended: Option<String>,
 }
 
 impl Exchange {
-    /// Begins an exchange of the scopes in `interest`. The peer gets no others, whatever it asks for.
+    /// Starts a session for the scopes in `interest`. The peer gets no others, whatever it requests.
     pub(crate) fn begin(peer: Peer, interest: Interest, replica: &mut Replica) -> Result<Self, StoreError> {
         let initial =
             Receipt::of_scopes(replica, replica.scopes().filter(|scope| interest.contains(scope))).0;
         let own = PeerInfo { key: replica.author(), kind: kind_of(&replica.author()), dialled: false };
         let mut config = EngineConfig::new(own, interest);
-        // Between two stores no event can come another way, so none waits for that.
+        // With only two stores there is no other path for events, so disable the gossip delays.
         config.limits = Limits {
             announce_ms: 0,
             fetch_ms: 0,
@@ -103,7 +103,7 @@ impl Exchange {
         })
     }
 
-    /// Takes what has arrived. Returns whether the replica has to commit.
+    /// Feeds the received frames to the engine. Returns whether the replica has to commit.
     pub(crate) fn take(&mut self, arrived: Arrived, replica: &mut Replica) -> Result<bool, StoreError> {
         self.now_ms = self.now_ms.max(arrived.now_ms);
         let inputs = arrived.frames.into_iter().map(|bytes| Input::Frame { session: SESSION, bytes });
@@ -114,12 +114,12 @@ impl Exchange {
         Ok(self.engine.wants_commit())
     }
 
-    /// Takes note of a commit of the replica.
+    /// Notifies the engine of a commit of the replica.
     pub(crate) fn committed(&mut self, changed: Vec<Scope>, replica: &mut Replica) -> Result<(), StoreError> {
         self.engine.handle(self.now_ms, Input::Committed { changed }, replica, &mut self.outputs)
     }
 
-    /// Returns what the exchange wants now.
+    /// Takes the frames to send, with the session's progress and next timeout.
     pub(crate) fn turn(&mut self) -> Turn {
         let mut turn = Turn { next_ms: self.engine.next_timeout(), ..Turn::default() };
         for output in self.outputs.drain(..) {
@@ -145,7 +145,7 @@ impl Exchange {
         )
     }
 
-    /// Ends the exchange, and returns the heads that the peer has acknowledged.
+    /// Ends the session, and returns the heads that the peer has acknowledged.
     pub(crate) fn end(mut self) -> Vec<CommitId> {
         self.initial.truncate(self.acknowledged);
         let mut heads = std::mem::take(&mut self.initial);

@@ -1,9 +1,10 @@
 //! Synchronisation over QUIC: a store serves others of its fleet, and connects to them.
 //!
-//! The certificates of the connection say nothing: each side makes one for itself. The greeting on the stream proves who
-//! the other side is, and is bound to the secrets of this very connection. So a stranger can neither join nor listen.
+//! The TLS certificate is self-signed and proves nothing. The handshake on the stream authenticates both sides, and is
+//! bound to the connection by exported keying material (channel binding). So a non-member can neither join nor
+//! eavesdrop.
 //!
-//! Each connection has a thread that reads and one that writes, and all of them share one thread for the network.
+//! Each connection has a reader thread and a writer thread, and all connections share one network thread.
 
 mod link;
 mod pending;
@@ -40,17 +41,17 @@ const PROTOCOL: &[u8] = b"driftless-store/1";
 const NAME: &str = "driftless-store";
 /// Maximum number of authenticated connections of a server. It refuses further ones.
 const CONNECTIONS_MAX: usize = 256;
-/// Time for a connection and its greeting.
+/// Timeout for establishing a connection, and for its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The code with which a store closes the connection of one that is not a member of its fleet.
 const NOT_A_MEMBER: VarInt = VarInt::from_u32(1);
-/// Longest wait for the network's thread to end.
+/// Maximum time to wait for the network thread to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Silence after which a connection ends. It spans three pings.
+/// Idle timeout of a connection, which spans three pings.
 const IDLE_TIMEOUT_MS: u32 = 15_000;
 
 impl Store {
-    /// Serves other stores of the fleet at a UDP address, until the server is dropped. Port 0 takes a free one.
+    /// Serves other stores of the fleet at a UDP address, until the server is dropped. Port 0 picks a free port.
     pub fn serve(&self, address: impl ToSocketAddrs) -> Result<Server, Error> {
         // With keys that outlive the process, a restarted server resets its old connections, and links reconnect at once.
         let config = endpoint_config(&self.identity()?.key.0, random()?);
@@ -136,7 +137,7 @@ impl Drop for Server {
     }
 }
 
-/// What a server and its connections share.
+/// State shared by a server and its connections.
 struct Serving {
     network: Arc<Network>,
     /// One permit for each authenticated connection.
@@ -156,7 +157,7 @@ impl Serving {
         self.conversations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows the other store on a thread of its own, which takes a slot once that store has authenticated.
+    /// Syncs with a client on a new thread, which takes a connection slot once the client has authenticated.
     fn converse(
         &self,
         connection: Connection,
@@ -185,7 +186,8 @@ impl Serving {
     }
 }
 
-/// A socket with the thread that serves it. Each connection holds it, so that all of them can end in order.
+/// A QUIC endpoint with the runtime thread that drives it. Each connection keeps it alive, so that all of them can shut
+/// down in order.
 struct Network {
     endpoint: Endpoint,
     /// `None` only while the network is being dropped.
@@ -238,7 +240,7 @@ async fn dial(
     Ok((connection, (reader, writer)))
 }
 
-/// Follows the other store on a stream of a connection, until one of them ends it.
+/// Authenticates the other store and keeps both in sync over a QUIC stream, until either side ends the session.
 fn converse(
     store: &Store,
     connection: &Connection,
@@ -277,7 +279,7 @@ fn converse(
     outcome
 }
 
-/// A stream of QUIC for threads that wait.
+/// Adapts a QUIC stream to blocking `Read` or `Write`.
 struct Blocking<S> {
     stream: S,
     runtime: Handle,
@@ -336,7 +338,7 @@ fn failed(error: impl std::fmt::Display) -> Error {
     Error::Exchange(error.to_string())
 }
 
-/// Accepts the certificate of any server, because the greeting proves who it is.
+/// Accepts any server certificate, because the handshake on the stream authenticates the server.
 #[derive(Debug)]
 struct AnyCertificate;
 

@@ -1,18 +1,19 @@
 //! Synchronisation over any byte stream.
 //!
-//! A stream begins with a greeting of each side. It proves that the sender holds the key that the fleet enrolled:
+//! A stream begins with a challenge-response handshake, in which each side proves that it has the key that the fleet
+//! enrolled:
 //!
 //! ```text
-//! greeting = "driftless store 1\n" | length u32 | {fleet, key, nonce, member, enrolment, capabilities} as JSON
-//! proof    = signature [64] of the key over the binding and both greetings, the received one first
-//! message  = length u32 | one frame of the synchronisation protocol
-//!          | 0          the receiver has acknowledged all that the sender held at the start
-//!          | 2³² - 1    the sender has ended
+//! handshake = "driftless store 1\n" | length u32 | {fleet, key, nonce, member, enrolment, capabilities} as JSON
+//! proof     = signature [64] of the key over the binding and both handshakes, the received one first
+//! message   = length u32 | one frame of the synchronisation protocol
+//!           | 0          the receiver has acknowledged all events that the sender had at the start
+//!           | 2³² - 1    the sender has ended
 //! ```
 //!
-//! The *binding* is a secret of the transport that only its two ends know, if it has one. Without it, the greeting says
-//! nothing about who sends what follows. Events carry signatures of their own, so a stranger on the way can read and
-//! delay them, but not forge or change them.
+//! The *binding* is a secret that only the two ends of the transport know, if it has one (channel binding). Without it,
+//! the handshake does not authenticate the bytes that follow. Events carry their own signatures, so an on-path attacker
+//! can read and delay them, but not forge or change them.
 
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -31,25 +32,26 @@ use crate::member::roster;
 use crate::{Error, Store};
 
 const MAGIC: &[u8; 18] = b"driftless store 1\n";
-/// Largest greeting, in bytes. It holds an enrolment, which takes about 1 KB for each space of a limited store.
+/// Maximum size of a handshake, in bytes. It contains an enrolment, which takes about 1 KB for each space of a limited
+/// store.
 const GREETING_BYTES_MAX: usize = 1 << 20;
-/// The length that says that the receiver holds everything.
+/// Length value which signals that the receiver has acknowledged all of the sender's initial events.
 const SETTLED: u32 = 0;
-/// The length that ends a stream.
+/// Length value that ends a stream.
 const ENDED: u32 = u32::MAX;
-/// Most frames that wait between the thread that reads and the exchange.
+/// Maximum number of frames queued between the reader thread and the sync session.
 ///
 /// That is more than a full window of events and of acknowledgements, so two sides that both write never deadlock.
 const FRAMES_MAX: usize = 512;
-/// Silence on a stream after which a store gives up what is not finished.
+/// Time without any message after which an unfinished sync fails.
 const SILENCE: Duration = Duration::from_secs(120);
 
-/// When an exchange is over.
+/// Condition that ends a sync session over a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Until {
-    /// Once each store has acknowledged what the other held at the start.
+    /// Both stores have acknowledged all events that the other had at the start.
     Equal,
-    /// When the stream ends.
+    /// The stream ends.
     Ended,
 }
 
@@ -73,7 +75,8 @@ impl Store {
         self.exchange_over(reader, writer, Until::Ended, &[], |_| ())
     }
 
-    /// Greets the other side, calls `greeted` once both know each other, and exchanges.
+    /// Performs the handshake, calls `on_authenticated` with the peer's key, and syncs until the condition `until` is
+    /// met.
     pub(crate) fn exchange_over(
         &self,
         reader: impl Read + Send,
@@ -98,17 +101,19 @@ impl Store {
             scope.spawn(move || read_messages(&mut reader, &sender));
             let outcome = session.converse(turn, &arrived, &mut writer, until);
             commits.close();
-            // The other side answers in the same way, which ends the thread that reads. It may also be gone.
+            // The peer responds with its own end marker, which stops the reader thread. Errors are ignored, because it
+            // may be gone.
             let _ = writer.write_all(&ENDED.to_be_bytes()).and_then(|()| writer.flush());
             drop(arrived);
             outcome
         })
     }
 
-    /// Exchanges greetings. Returns the other side.
+    /// Performs the mutually authenticating handshake, and returns the peer.
     fn greet(&self, reader: &mut impl Read, writer: &mut impl Write, binding: &[u8]) -> Result<Peer, Error> {
         let identity = self.identity()?;
-        // The greater nonce dials. Release 0.2.0 reports too early that it is settled unless it is the one that dials.
+        // The side with the greater nonce dials. Release 0.2.0 reports being in sync too early unless it dials, so keep
+        // this nonce small.
         let mut nonce = random::<32>()?;
         nonce[..8].fill(0);
         let own = Greeting {
@@ -140,7 +145,7 @@ impl Store {
         if peer.fleet != own.fleet {
             return Err(Error::Stranger("the other store belongs to another fleet".to_owned()));
         }
-        // Each side signs what it received first, so a proof of one side is none of the other.
+        // Each side signs the handshake that it received first, so a proof cannot be reflected back.
         let to_sign = [&MAGIC[..], binding, &peer_bytes, &own_bytes].concat();
         let proof = self.member()?.read(move |member| member.replica.sign(&to_sign))?;
         send(writer, &proof)?;
@@ -160,7 +165,7 @@ impl Store {
 }
 
 impl Session<'_> {
-    /// Takes turns until the exchange is over.
+    /// Runs sync rounds until the condition `until` is met or the session fails.
     fn converse(
         &self,
         mut turn: Turn,
@@ -169,10 +174,10 @@ impl Session<'_> {
         until: Until,
     ) -> Result<(), Error> {
         let clock = Clock::start();
-        // Since when this side waits for the other one.
+        // Start of the current wait for the peer.
         let mut waits_since_ms = 0;
         let mut was_equal = false;
-        // Whether this side has said that the other one holds everything, and whether it heard the same.
+        // Whether the `SYNCED` marker has been sent, and whether it has been received.
         let mut told = false;
         let mut heard = false;
         loop {
@@ -222,7 +227,7 @@ impl Session<'_> {
     }
 }
 
-/// Writes what a turn wants to send, and once that the other side holds everything.
+/// Writes a round's frames, and the `SYNCED` marker the first time that the peer has acknowledged everything.
 fn write_turn(writer: &mut impl Write, turn: &Turn, told: &mut bool) -> std::io::Result<()> {
     for frame in &turn.frames {
         writer.write_all(&length(frame.len()))?;
@@ -247,7 +252,7 @@ struct Greeting {
     capabilities: Vec<String>,
 }
 
-/// What arrives on a stream.
+/// Input to the sync loop: a message from the stream, or a notice of a local commit.
 enum Message {
     /// This store has committed something that the other side may lack.
     Committed,
@@ -257,7 +262,7 @@ enum Message {
     Broken(std::io::Error),
 }
 
-/// Reads messages until the stream or the exchange ends.
+/// Reads messages until the stream or the sync session ends.
 fn read_messages(reader: &mut impl Read, arrived: &SyncSender<Message>) {
     loop {
         let message = read_message(reader).unwrap_or_else(Message::Broken);
@@ -274,7 +279,7 @@ fn read_message(reader: &mut impl Read) -> std::io::Result<Message> {
     match u32::from_be_bytes(length) {
         SETTLED => Ok(Message::Settled),
         ENDED => Ok(Message::Ended),
-        // The longest frame has a prefix of its own.
+        // Allow for the frame's own length prefix.
         length if length as usize > FRAME_BYTES_MAX + 8 => {
             Err(std::io::Error::other(format!("a frame of {length} bytes")))
         }
@@ -300,7 +305,7 @@ fn broken(error: std::io::Error) -> Error {
     Error::Exchange(error.to_string())
 }
 
-/// The clock of one exchange.
+/// Monotonic clock that starts with a sync session.
 struct Clock(Instant);
 
 impl Clock {

@@ -17,11 +17,11 @@ use crate::merged::{Counter, Text};
 /// Stored fields that the program's structs were seen to ignore, each with the struct's name.
 pub(crate) type IgnoredFields = BTreeSet<(&'static str, String)>;
 
-/// The application of one value.
+/// State of the three-way merge of one value into its stored form.
 pub(crate) struct Change<'a> {
-    /// The name under which this run of the store adds to counters and edits texts.
+    /// Unique name under which this store adds to counters and edits texts until it is closed.
     pub(crate) writer: &'a str,
-    /// Tells a write without a previous value which stored fields the program cannot know.
+    /// Stored fields that the program's types do not declare, which a write without a previous read must keep.
     pub(crate) ignored: &'a IgnoredFields,
     /// The new baselines of the merged types in the value, which take effect once the write is committed.
     pub(crate) baselines: Vec<(Source, Baseline)>,

@@ -155,7 +155,7 @@ impl Location {
     }
 }
 
-/// Where and as what a merged type was read. Clones of the value share it.
+/// The location and stored form from which a merged type was read. Clones of the value share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Source {
     pub(crate) location: Location,

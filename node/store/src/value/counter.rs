@@ -1,11 +1,12 @@
-//! The stored form of a PN-counter that can also be set. Its value is the sum of its keys:
+//! The stored form of a PN-counter that can also be set. Its value is the sum of its keys. A *writer* is one store,
+//! from opening to closing.
 //!
 //! | key | value | written by |
 //! | --- | --- | --- |
 //! | `$=` | the offset that makes the sum equal to a value that was set | any store; the later write wins |
-//! | `$+WRITER`, `$-WRITER` | all additions or all subtractions of one run of a store | that run only |
-//! | `$*STORE` | the folded totals of a store's earliest runs | that store only |
-//! | 16 hex digits | the total of a run of release 0.2.0 | that run only |
+//! | `$+WRITER`, `$-WRITER` | all additions or all subtractions of one writer | that writer only |
+//! | `$*STORE` | the folded totals of a store's earliest writers | that store only |
+//! | 16 hex digits | the total of a writer of release 0.2.0 | that writer only |
 
 use super::{Children, Kind, Node};
 
@@ -23,7 +24,7 @@ pub(crate) fn add(node: Option<&Node>, number: i64, writer: &str, is_in_register
     Some(changed(node.map_or(Some(Children::new()), keys)?, 0, number, writer, is_in_register))
 }
 
-/// Returns a counter whose offset and whose total of `writer` are raised.
+/// Returns the counter with `offset` added to its offset, and `added` to the total of `writer`.
 pub(crate) fn changed(
     mut keys: Children,
     offset: i64,

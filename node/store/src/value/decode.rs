@@ -10,7 +10,7 @@ use super::context::{self, Context, Location, MERGED, Source};
 use super::{Children, Kind, Node};
 use crate::merged::position;
 
-/// Most required containers of one value that are missing, and read as empty.
+/// Maximum number of missing required containers in one value that are read as empty.
 const ABSENT_MAX: usize = 32;
 
 /// A value of the program, and the stored fields that its structs do not declare, each with the struct's name.

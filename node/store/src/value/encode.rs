@@ -1,4 +1,4 @@
-//! A serde serializer that keeps what JSON forgets and merging needs: which objects are structs, maps or enums.
+//! A serde serializer that keeps what JSON loses and merging needs: which objects are structs, maps or enums.
 
 use std::any::type_name;
 use std::collections::BTreeMap;
@@ -220,7 +220,7 @@ impl ser::Serializer for Encoder {
     }
 }
 
-/// Joins what [`context::send`] serialized with what it left in the context.
+/// Combines what [`context::send`] serialized with the merged type that it left in the context.
 fn merged(sent: Encoded) -> Option<Encoded> {
     let Encoded::Sequence(mut sent) = sent else { return None };
     let (elements, Encoded::Some(index)) = (sent.pop()?, sent.pop()?) else { return None };

@@ -1,4 +1,4 @@
-//! From the registers of an entry to its merged value.
+//! Computes the merged value of an entry from its registers.
 //!
 //! Within one register the replica has chosen the winner. Three rules keep concurrent writes to *different* registers
 //! from adding up to a value that nobody wrote. They need no type, so every store reads the same:
@@ -16,21 +16,21 @@ use driftless_core::json::pointer::{below, unescape};
 use super::registers::{MARKER, joined_chunks, kind_path};
 use super::{Children, Kind, Node, ROOT, counter, text};
 
-/// The merged value of an entry.
+/// The merged value of an entry, with its conflicts.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shown {
     /// `None` if the entry has no value, or concurrent removals have left no register of it.
     pub(crate) root: Option<Node>,
-    /// The places at which concurrent writes lost, by ascending path.
+    /// Conflicts, in which concurrent writes lost, by ascending path.
     pub(crate) contests: Vec<Contest>,
 }
 
-/// A path at which concurrent writes differ.
+/// A conflict: a path at which concurrent writes differ.
 #[derive(Debug, Clone)]
 pub(crate) struct Contest {
     pub(crate) path: String,
     pub(crate) winner: Stamp,
-    /// The writes that lost, each with its value at the path if that is in one register. `None` is a removal.
+    /// The writes that lost, each with what it did at the path.
     pub(crate) losers: Vec<(Stamp, Loser)>,
     /// Registers at or below the path that are not shown. The next write to the path deletes them.
     pub(crate) hidden: Vec<String>,

@@ -1,4 +1,4 @@
-//! The registers of an entry that hold no part of its value directly.
+//! Auxiliary registers of an entry, which are not directly part of its value.
 //!
 //! Beside the value under `/spec`, an entry has the kinds of its sets and lists under `/kinds`, and the chunks of
 //! values that are too large for one register under `/chunks`.
@@ -18,7 +18,8 @@ pub(super) fn chunk_path(id: &str, index: u64) -> String {
     format!("/chunks/{id}/{index}")
 }
 
-/// Returns the JSON text that a register's value stands for, if that refers to chunks and all are there.
+/// Reassembles the JSON text of a chunked register value. Returns `None` if `json` is not a chunk reference or a chunk
+/// is missing.
 pub(crate) fn joined_chunks<'a>(json: &str, register: impl Fn(&str) -> Option<&'a str>) -> Option<String> {
     let (id, count) = chunks_of(json)?;
     (0..count).map(|index| serde_json::from_str::<String>(register(&chunk_path(&id, index))?).ok()).collect()

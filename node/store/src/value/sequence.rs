@@ -10,7 +10,7 @@ use super::encode::{Encoded, Fields};
 use super::{Children, Kind, Node};
 use crate::merged::{list, position, set};
 
-/// Most comparisons in search of the elements that have moved. The others are written as new ones.
+/// Maximum number of comparisons in the search for moved elements. Elements still unmatched are written as new ones.
 const COMPARISONS_MAX: usize = 250_000;
 
 impl Change<'_> {
@@ -42,7 +42,7 @@ impl Change<'_> {
         }
     }
 
-    /// Makes a stored list equal to items that have no positions of it.
+    /// Makes a stored list equal to plain items, which carry no list positions, by aligning them with its elements.
     pub(super) fn list_of_items(&mut self, slot: Slot<'_>, stored: &Children, items: &[&Encoded]) -> Node {
         let (slots, positions) = (item_slots(slot, stored.iter()), Vec::from_iter(stored.keys()));
         let origins =
@@ -162,7 +162,7 @@ fn align(
     origins
 }
 
-/// Returns whether two values are equal, apart from fields that only one of them has where the other has no own.
+/// Returns whether two values are equal, allowing one object of each pair to have additional fields.
 fn agree(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {

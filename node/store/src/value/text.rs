@@ -1,8 +1,8 @@
 //! The stored form of a string that several stores edit concurrently.
 //!
-//! It is a base string and one register for each insertion or deletion since. Peers exchange these like any
-//! other register, and [`merge`] has automerge put them in order. The hash of the base is the text's *generation*,
-//! which the keys of its edits carry.
+//! It is a base string and one register for each insertion or deletion since. Peers exchange these like any other
+//! register, and [`merge`] orders them with automerge. The hash of the base is the text's *generation*, which the keys
+//! of its edits carry.
 
 mod edit;
 mod editor;

@@ -1,4 +1,4 @@
-//! From the difference between two values to operations on registers.
+//! Computes the register operations for the difference between two values.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use super::{Children, Kind, Node, ONE, ROOT, text};
 /// Bytes of JSON text in one chunk. Escaping it as a string at most doubles them.
 const CHUNK_BYTES: usize = 15 << 10;
 
-/// Returns the operations that turn the shown value of an entry into `wanted`, or create the entry.
+/// Returns the operations that turn the merged value of an entry into `wanted`, or create the entry.
 ///
-/// `confirmed` names paths that are written even if they are unchanged, which ends their conflicts. An entry may be
-/// above the limits of size after a merge, and may then still shrink.
+/// `confirmed` names paths that are written even if they are unchanged, which resolves their conflicts. An entry may
+/// exceed the size limits after a merge, and may then still shrink.
 pub(crate) fn operations(
     state: &DocumentState,
     shown: &Shown,

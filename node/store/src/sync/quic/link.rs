@@ -13,7 +13,7 @@ use super::{Network, converse, dial, failed};
 use crate::space::receipt::{poll, poll_async};
 use crate::{Error, Receipt, Store};
 
-/// The first and the longest pause between two attempts to connect.
+/// Initial and maximum backoff between two connection attempts.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 
 impl Store {
@@ -38,7 +38,8 @@ impl Store {
     }
 }
 
-/// A lasting connection to another store: see [`Store::connect`]. Dropping it ends the connection.
+/// A persistent connection to another store, which reconnects automatically: see [`Store::connect`]. Dropping it ends
+/// the connection.
 pub struct Link {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -97,7 +98,7 @@ impl Drop for Link {
     }
 }
 
-/// What a link and its thread share.
+/// State shared by a link and its thread.
 struct Shared {
     store: Store,
     network: Network,
@@ -112,7 +113,7 @@ struct Status {
 }
 
 impl Shared {
-    /// Connects to one address after the other, until the link is dropped.
+    /// Connects to the addresses in round-robin order, until the link is dropped.
     fn run(&self, addresses: &[SocketAddr]) {
         let mut pause = PAUSES.0;
         for address in addresses.iter().cycle().take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
@@ -128,7 +129,7 @@ impl Shared {
             let reason =
                 outcome.map_or_else(|error| error.to_string(), |()| "the other side has ended it".to_owned());
             self.status().state = LinkState::Disconnected(reason);
-            // A store that turns this one away is asked less and less often.
+            // Back off exponentially while the handshake keeps failing.
             pause = if is_greeted.get() { PAUSES.0 } else { (pause * 2).min(PAUSES.1) };
             thread::park_timeout(pause);
         }

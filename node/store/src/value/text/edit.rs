@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{BASE, base};
 use crate::value::{Children, Node};
 
-/// The counter of the base's first character. Lower ones stand for the start of the text.
+/// Counter of the base's first character. Lower counters denote the start of the text.
 const FIRST_COUNTER: u64 = 2;
 /// Largest counter. Automerge's have 32 bits.
 const COUNTER_MAX: u64 = 1 << 30;

@@ -1,10 +1,10 @@
-//! From the splices of a program to stored edits.
+//! Converts a program's splices of a text into stored edits.
 
 use super::edit::{Character, Edit, Id, edits};
 use super::{base, generation, merge};
 use crate::value::Children;
 
-/// Most bytes of an insertion that further typing is appended to.
+/// Maximum size in bytes of an insertion that further typing still extends.
 const TYPED_BYTES_MAX: usize = 512;
 
 /// The replacement of `removed` characters from the character at `start`.
@@ -26,7 +26,7 @@ pub(crate) struct Editor {
 }
 
 impl Editor {
-    /// Returns `None` if the two are of different generations.
+    /// Creates an editor. Returns `None` if `read` and `stored` are of different generations.
     pub(crate) fn new(read: &Children, stored: &Children, writer: &str) -> Option<Self> {
         let generation = Some(generation(stored)).filter(|_| base(read) == base(stored))?;
         let mut known = edits(stored);

@@ -1,4 +1,4 @@
-//! Has automerge's sequence CRDT merge the edits of a text.
+//! Merges the edits of a text with automerge's sequence CRDT.
 //!
 //! Each edit becomes automerge changes with the writer as actor and the characters' own ids, so every store builds the
 //! same document. An element of that document is a *span*: a run of characters that no edit refers into. The cost thus
@@ -17,7 +17,7 @@ use super::edit::{Character, Edit, Id, edits};
 use crate::value::Children;
 
 thread_local! {
-    /// The last merge. One update of an entry asks for the same text several times.
+    /// Cache of the last merge, because one update of an entry renders the same text several times.
     static LAST: RefCell<Option<(Children, Vec<Character>)>> = const { RefCell::new(None) };
 }
 
