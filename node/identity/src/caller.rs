@@ -1,13 +1,13 @@
-//! Callers of the API, and their rights at this node.
+//! Callers of the API, and their authorisation at this node.
 //!
-//! Three questions are answered apart:
+//! Three checks are independent:
 //!
 //! - May this caller do this? The roles of its credential decide.
-//! - May the caller's site hold this scope? The rule of sessions decides.
+//! - May the caller's site store this scope? The same rule as for sync sessions decides.
 //! - May this node write this document? A hub writes operators' documents, an edge writes its site's own.
 //!
-//! The rule of each route asks these questions. They are checks of the API, made now, on this node. The
-//! replica decides from signed events alone which events take effect in the fleet.
+//! Each route's access rule combines these checks. They apply only to API requests at this node. The replica decides
+//! from signed events alone which events take effect in the fleet.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ pub fn namespace_of_role(role: &str) -> Option<&str> {
     role.split_once('@').map(|(_, namespace)| namespace)
 }
 
-/// Credential that a caller presents.
+/// The credential that a caller presents.
 #[derive(Debug, Clone, Copy)]
 pub enum Shown<'a> {
     /// A certificate and its issuer's, both checked by the TLS handshake.
@@ -72,17 +72,17 @@ pub enum Shown<'a> {
     Token(&'a str),
 }
 
-/// Party that vouches for a caller, weakest first.
+/// Origin of a caller's credential, from least to most trusted.
 ///
-/// Any hub can make credentials with any name and role. Some operations must withstand a mistake of another
-/// hub. They need more than its word: this node's secret keys, or a signature of the fleet's authority.
+/// Any hub can issue credentials with any name and role. Operations that must withstand a faulty or compromised other
+/// hub therefore require more: this node's secret keys, or a signature of the fleet's authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Voucher {
     /// Another hub signed the credential.
     Elsewhere,
     /// This hub signed the credential.
     Here,
-    /// The key lies in this node's own data directory.
+    /// The credential's key is stored in this node's own data directory.
     Own,
 }
 
@@ -155,8 +155,8 @@ impl Caller {
 
     /// Checks that the caller may read a document here. The error gives the reason.
     ///
-    /// At other nodes, a caller of a site reads the list of sites. Beyond that, it reads the scopes that a
-    /// session would give its site.
+    /// At nodes outside its site, a site's caller may read `Site` documents, and otherwise only the scopes that its
+    /// site may replicate.
     pub fn may_read_document(&self, local: &Local, document: &Document) -> Result<(), String> {
         self.may(Right::Read, Some(document.namespace()).filter(|namespace| !namespace.is_empty()))?;
         match document.kind() {
@@ -165,7 +165,7 @@ impl Caller {
         }
     }
 
-    /// Checks that the caller's site may hold a scope. Callers of this node's own site, or of none, always
+    /// Checks that the caller's site may replicate a scope. Callers of this node's own site, or of no site, always
     /// pass. The error gives the reason.
     pub fn may_see(&self, local: &Local, scope: &Scope) -> Result<(), String> {
         let away = self.site.as_ref().filter(|site| Some(*site) != local.site.as_ref());
@@ -263,7 +263,7 @@ impl Local {
     }
 }
 
-/// The node that answers the request.
+/// The node that serves an API request, as authorisation checks see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
     /// Name of the node.

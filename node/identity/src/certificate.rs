@@ -45,10 +45,11 @@ pub(crate) const HOSTS_MAX: usize = 64;
 /// Names and addresses under which a node's API is called on its own machine.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// End of the name in each API-only certificate. No resolver knows it, so clients give the name beside an address.
+/// Suffix of the DNS name in each API-only certificate. It never resolves, so clients pass it as the TLS server name
+/// along with an address.
 const API_NAME_SUFFIX: &str = ".edge.driftless.invalid";
 
-/// Error of issuing a certificate. Nothing was issued and nothing changed.
+/// Error from issuing a certificate. Nothing was issued and nothing changed.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     /// The time is outside the range that certificates can express.
@@ -63,8 +64,8 @@ pub enum IssueError {
     /// The name or role is not a valid label. Certificates carry names and roles unchanged.
     #[error("{0:?} is not a name of lower-case letters, digits and '-' (63 characters)")]
     Name(String),
-    /// The list of roles is empty. A holder without rights needs no certificate, and no role must not mean
-    /// every role.
+    /// The list of roles is empty. A holder without rights needs no certificate, and an empty list must not be read as
+    /// all roles.
     #[error("name at least one role")]
     NoRole,
     /// The token has too many roles; clients send it with every request.
@@ -86,8 +87,8 @@ pub enum IssueError {
 pub(crate) struct Leaf<'a> {
     pub(crate) principal: &'a Principal,
     pub(crate) key: Author,
-    /// DNS names and addresses beyond those of the local machine. Only hubs have them, as they vouch for
-    /// themselves.
+    /// DNS names and addresses beyond those of the local machine. Only hubs have them, because they issue their own
+    /// certificates.
     pub(crate) hosts: &'a [String],
     /// Roles of an operator, stored as the subject's organisation.
     pub(crate) roles: &'a [String],
@@ -96,7 +97,7 @@ pub(crate) struct Leaf<'a> {
     pub(crate) node_key: Option<Author>,
 }
 
-/// A hub's right to sign leaves: its name and its node key.
+/// A hub as the issuer of leaf certificates: its name and its node key.
 #[derive(Debug, Clone, Copy)]
 pub struct IssuingHub<'a> {
     pub(crate) fleet: FleetId,
@@ -110,7 +111,7 @@ pub(crate) fn root(authority: &SecretKey, now: u64) -> Result<CertificateDer<'st
     Ok(params.self_signed(&CertificateSigner::new(authority))?.into())
 }
 
-/// Makes the certificate by which a hub becomes an issuer.
+/// Issues the intermediate CA certificate with which a hub can sign leaves.
 pub(crate) fn issuer(
     authority: &SecretKey,
     hub: &str,

@@ -1,24 +1,27 @@
-//! Identity of a node: its keys, its certificates, and the fleet that vouches for them.
+//! Identity of a node: its keys, its certificates, and the fleet's public key infrastructure.
 //!
-//! A fleet's id is the public key of its authority, so trust needs no root file. The authority signs hubs; a
-//! hub signs edges and people. The certificate states the holder's name and place as a SPIFFE id. A node
-//! makes its secret keys itself, and they never leave it. The one exception is the authority's key, which can
-//! be exported to keep it offline.
+//! A fleet's id is the Ed25519 public key of its authority, so trust needs no root file. The authority issues hub
+//! certificates; a hub issues those of edges and users. Each X.509 certificate names its holder with a SPIFFE id. A
+//! node generates its own secret keys, and they never leave it. The one exception is the authority's key, which can be
+//! exported to keep it offline.
 //!
-//! This crate owns `identity/` in the data directory. It opens no socket. It reads no clock, except inside
-//! the TLS configurations. It writes no event: enrolment returns the documents to write.
+//! This crate owns `identity/` in the data directory. It opens no socket, and reads no clock except inside the TLS
+//! configurations. It writes no event: enrolment returns the documents to write.
+//!
+//! The supported API is the crate root, starting at [`NodeIdentity`], and the modules [`caller`] (API authorisation),
+//! [`principal`], [`files`] and [`quota`].
 //!
 //! ```text
 //! identity/identity.json   role, names, addresses; written last, so it exists when all else does
 //!          node.key        signs events, TLS, and on a hub certificates
 //!          node.pem        the node's certificate and its issuer's
-//!          api.pem         at an edge, the certificate for the API alone and its issuer's
-//!          operator.key    the local operator's, which admin.kubeconfig carries
+//!          api.pem         at an edge, the API-only certificate and its issuer's
+//!          operator.key    the local operator's key, which admin.kubeconfig contains
 //!          operator.pem    the local operator's certificate and its issuer's
-//!          root.pem        the fleet's root certificate, for clients that want a file
-//!          authority.key   on the hub that holds the authority
-//! issued/                  notes of certificates for people, until the hub has taken them up
-//! rekey/                   a new identity in the making, until it takes the place of this one
+//!          root.pem        the fleet's root certificate, for clients that need a file
+//!          authority.key   on the hub that has the authority's key
+//! issued/                  records of issued user certificates, until the hub has imported them
+//! rekey/                   a new identity during key rotation, until it replaces this one
 //! ```
 
 mod authority;
@@ -86,7 +89,7 @@ pub use self::token::join::{
 pub const ADMIN_ROLE: &str = "admin";
 /// The name of the local operator of every node.
 pub const ADMIN_NAME: &str = "admin";
-/// A node renews its certificate when one third of the lifetime is left.
+/// A node renews its certificate when 1/`RENEW_PARTS` of the lifetime is left.
 const RENEW_PARTS: u64 = 3;
 
 /// A certificate, followed by its issuer's.
@@ -95,7 +98,7 @@ type Chain = Vec<CertificateDer<'static>>;
 /// Role of a node in its fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// A hub issues certificates and takes operators' writes.
+    /// A hub, which issues certificates and accepts operators' writes.
     Hub {
         /// Name of the hub, unique in the fleet.
         name: String,
@@ -139,14 +142,13 @@ pub struct NodeIdentity {
     pub root: CertificateDer<'static>,
     /// The local operator's credential.
     pub operator: Credential,
-    /// The authority's key, if this hub holds it.
+    /// The authority's key, if it is stored at this hub.
     pub authority: Option<SecretKey>,
     /// Addresses of hubs (`host:port`), as given when this node joined.
     pub hub_addresses: Vec<String>,
     /// Host names and addresses in this hub's certificate, beyond the local machine's.
     pub hosts: Vec<String>,
-    /// Former keys of this node that another party may have. Their signatures on certificates and tokens do
-    /// not count.
+    /// Former keys of this node that may be compromised. Certificates and tokens signed with them are rejected.
     pub stolen_keys: Vec<Author>,
     /// Start of the certificate's validity, in Unix seconds.
     pub not_before: u64,
@@ -157,9 +159,9 @@ pub struct NodeIdentity {
 impl NodeIdentity {
     /// Creates a fleet with its authority and its first hub, in `dir/identity`.
     ///
-    /// `hosts` are the DNS names and IP addresses of the hub's API, beyond those of the local machine. Keys
-    /// that an interrupted first start left are used again. The identity is durable when this returns. Fails
-    /// if `dir` holds an identity already.
+    /// `hosts` are the DNS names and IP addresses of the hub's API, beyond those of the local machine. Keys left by an
+    /// interrupted first start are reused. The identity is durable when this returns. Fails if `dir` already contains
+    /// an identity.
     pub fn create_fleet(
         dir: &Path,
         hub: &str,
@@ -180,18 +182,18 @@ impl NodeIdentity {
         Ok(node)
     }
 
-    /// Loads the identity in `dir/identity`. Checks that keys, certificates and names fit together.
+    /// Loads the identity in `dir/identity`, and checks that its keys, certificates and names are consistent.
     pub fn load(dir: &Path) -> Result<Self, IdentityError> {
         Directory::open(dir).load()
     }
 
-    /// Returns whether `dir` holds an identity, damaged or not. An unreadable identity counts as present;
-    /// loading it reports the error.
+    /// Returns whether `dir` contains an identity, damaged or not. An unreadable identity counts as present; loading it
+    /// reports the error.
     pub fn exists(dir: &Path) -> bool {
         Directory::open(dir).is_complete().unwrap_or(true)
     }
 
-    /// Writes everything to `dir/identity`. Each file is replaced whole, `identity.json` last.
+    /// Writes everything to `dir/identity`. Each file is replaced atomically, `identity.json` last.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         Directory::create(dir)?.save(self)
     }
@@ -201,8 +203,7 @@ impl NodeIdentity {
         Directory::open(Path::new("")).contents(self)
     }
 
-    /// Writes the files of an identity to `dir/identity` and loads it. Fails if `dir` holds an identity
-    /// already.
+    /// Writes the files of an identity to `dir/identity` and loads it. Fails if `dir` already contains an identity.
     pub fn restore(dir: &Path, files: &[(String, Vec<u8>)]) -> Result<Self, IdentityError> {
         Directory::create_for_new(dir)?.restore(files)
     }
@@ -222,7 +223,7 @@ impl NodeIdentity {
         matches!(self.role, Role::Hub { .. })
     }
 
-    /// Returns the node's name for people: `eu-1`, or `store-17.a`.
+    /// Returns the node's human-readable name: `eu-1`, or `store-17.a`.
     pub fn display_name(&self) -> String {
         match &self.role {
             Role::Hub { name, .. } => name.clone(),
@@ -235,7 +236,7 @@ impl NodeIdentity {
         encode_certificates(std::slice::from_ref(&self.root))
     }
 
-    /// Returns the right to issue certificates, which every hub has.
+    /// Returns this hub as a certificate issuer. Fails on an edge.
     pub fn issuing_hub(&self) -> Result<IssuingHub<'_>, IssueError> {
         match &self.role {
             Role::Hub { name, .. } => Ok(IssuingHub { fleet: self.fleet, name, key: &self.key }),
@@ -243,9 +244,10 @@ impl NodeIdentity {
         }
     }
 
-    /// Issues a credential for a person or a program: a new key, a certificate, and this hub's issuer.
+    /// Issues a credential for a user or service account: a new key, its certificate, and this hub's issuer
+    /// certificate.
     ///
-    /// The caller hands the key over and forgets it; a hub keeps no keys of people.
+    /// The caller passes the key to its holder and discards it, because a hub stores no user keys.
     pub fn issue_operator(&self, name: &str, roles: &[String], now: u64) -> Result<Credential, IssueError> {
         if roles.is_empty() {
             return Err(IssueError::NoRole);
@@ -330,8 +332,7 @@ impl NodeIdentity {
         Ok((chain, operator_chain))
     }
 
-    /// Makes the identity of a hub that has its issuer certificate. The hub signs its own leaf and its local
-    /// operator's.
+    /// Builds the identity of a hub from its issuer certificate. The hub signs its own leaf and its local operator's.
     #[expect(clippy::too_many_arguments, reason = "the parts of a hub, each of its own type")]
     fn hub_of(
         role: Role,

@@ -1,4 +1,5 @@
-//! Generated types and values: three to five stores edit, crash, trim and sync by every transport, beside a model.
+//! Model-based test with generated types and values: three to five stores edit, crash, trim and sync by every
+//! transport.
 //!
 //! Stores run either of two versions of the type, and write by `update`, by `get` and `put`, or in a transaction.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]

@@ -1,4 +1,4 @@
-//! Moves the authority's key to a file kept offline, and back.
+//! Exports the authority's key to a file for offline storage, and imports it again.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -9,15 +9,15 @@ use crate::directory::Directory;
 use crate::key::SecretKey;
 use crate::{IdentityError, NodeIdentity, files};
 
-/// Error of moving the authority's key. The key stays where it was.
+/// Error from exporting or importing the authority's key. The key stays where it was.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// This node does not hold the authority's key.
+    /// The authority's key is not stored at this node.
     #[error(
         "this node does not hold the fleet's authority: run this on the hub that does, or import the key first"
     )]
     NotHere,
-    /// Edges never hold the authority's key.
+    /// This node is an edge, and edges never store the authority's key.
     #[error("only a hub can hold the fleet's authority")]
     NotAHub,
     /// The file exists, and an export never overwrites one.
@@ -34,7 +34,7 @@ pub enum AuthorityError {
     /// The file is not a key.
     #[error("{} is not an authority key (Ed25519, PKCS#8 PEM)", .0.display())]
     NotAKey(PathBuf),
-    /// The file holds the key of another fleet.
+    /// The file contains the key of another fleet.
     #[error("{} is the authority of fleet {}, this hub is of fleet {}", path.display(), found.short(), expected.short())]
     OtherFleet {
         /// Path of the file.
@@ -50,7 +50,7 @@ pub enum AuthorityError {
 }
 
 impl NodeIdentity {
-    /// Writes the authority's key to `file`. With `remove`, the key leaves this hub once the file is durable.
+    /// Writes the authority's key to `file`. With `remove`, deletes it from this hub once the file is durable.
     pub fn export_authority(&mut self, dir: &Path, file: &Path, remove: bool) -> Result<(), AuthorityError> {
         let authority = self.authority.as_ref().ok_or(AuthorityError::NotHere)?;
         if file.exists() {
@@ -65,7 +65,7 @@ impl NodeIdentity {
         Ok(())
     }
 
-    /// Takes the authority's key from `file`, and leaves the file in place.
+    /// Imports the authority's key from `file`, and leaves the file in place.
     pub fn import_authority(&mut self, dir: &Path, file: &Path) -> Result<(), AuthorityError> {
         if !self.is_hub() {
             return Err(AuthorityError::NotAHub);

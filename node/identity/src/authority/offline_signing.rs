@@ -1,11 +1,11 @@
 //! Offline signing: the authority's key signs events on a machine without store or network.
 //!
-//! A hub without the authority's key writes a [`SigningRequest`]. It holds events of the authority, complete
-//! but for their signatures. Each event is the first and only one of its own boot. So the machine with the
-//! key needs no store, and signs exactly the events that it shows.
+//! A hub without the authority's key writes a [`SigningRequest`], which contains events of the authority that lack only
+//! their signatures. Each event is the only one of its own writer epoch, so the signing machine needs no store, and
+//! signs exactly the events that it displays.
 //!
-//! A hub checks a [`SignedAnswer`] like events of a peer. It refuses an answer of another fleet, or one that
-//! was changed on its way. An answer that is taken twice, or at several hubs, has no further effect.
+//! A hub verifies a [`SigningResponse`] like events from a peer. It refuses a response that belongs to another fleet or
+//! was modified in transit. Importing a response twice, or at several hubs, has no further effect.
 
 use std::collections::BTreeMap;
 
@@ -27,9 +27,9 @@ use crate::key::{SecretKey, hex_text};
 /// Maximum number of events in one request.
 pub const SIGNED_TOGETHER_MAX: usize = 64;
 
-/// Path at which a revocation names the owner of the key. The requesting hub vouches for that name.
+/// Path at which a revocation names the key's owner. That name is only the requesting hub's claim.
 const NODE_PATH: &str = "/metadata/annotations/driftless.dev~1node";
-/// Paths of a revocation that its sentence already covers.
+/// Paths of a revocation that its human-readable description already covers.
 const REVOCATION_PATHS: [&str; 8] = [
     "/apiVersion",
     "/kind",
@@ -41,7 +41,7 @@ const REVOCATION_PATHS: [&str; 8] = [
     "/spec/issuedStands",
 ];
 
-/// Events that a hub wants to have signed.
+/// Unsigned events of the authority, which a hub exports for offline signing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SigningRequest {
@@ -52,7 +52,7 @@ pub struct SigningRequest {
     to_sign: Vec<String>,
 }
 
-/// Events that the authority signed.
+/// The events of a [`SigningRequest`] with the authority's signatures, to be imported at a hub.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SignedAnswer {
@@ -66,10 +66,10 @@ pub struct SignedAnswer {
     issuers: BTreeMap<String, String>,
 }
 
-/// Error of signing events or of taking an answer. Nothing was changed.
+/// Error from signing a request or importing its response. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SigningError {
-    /// The file does not hold a request or an answer.
+    /// The file does not contain a valid signing request or response.
     #[error("this is no {0}, or it was cut or changed on its way")]
     Malformed(&'static str),
     /// The file was made for another fleet.
@@ -142,7 +142,7 @@ impl SignedAnswer {
         self.signed.iter().map(|text| STANDARD.decode(text).map_err(malformed)).collect()
     }
 
-    /// Returns the issuer certificates of new hubs, after checking that the authority made each for its key.
+    /// Returns the issuer certificates of new hubs, after verifying that the authority signed each for its key.
     pub fn issuers(&self) -> Result<Vec<(Author, CertificateDer<'static>)>, SigningError> {
         let malformed = || SigningError::Malformed("answer of the fleet's authority");
         let issuer = |(key, text): (&String, &String)| {
@@ -160,7 +160,7 @@ fn check_fleet(found: FleetId, expected: FleetId) -> Result<(), SigningError> {
     if found == expected { Ok(()) } else { Err(SigningError::OtherFleet { found, expected }) }
 }
 
-/// Returns whether a group is one whole event of the authority that continues no chain.
+/// Returns whether a group is a single event of the authority that starts a new chain.
 fn is_own(group: &Group, fleet: FleetId) -> bool {
     group.chain().author == Author(fleet.0)
         && (group.first_seq(), group.last_seq(), group.previous()) == (1, 1, None)
@@ -216,7 +216,7 @@ fn sentence(event: &Event) -> Result<String, SigningError> {
             _ => text.push_str(&format!("; {path:?} is changed")),
         }
     }
-    // Debug quoting keeps text written by others from changing how the rest reads.
+    // Debug quoting escapes untrusted text, so that it cannot spoof the rest of the description.
     Ok(format!("{text}. Asked for by {:?}, because {:?}", header.by, header.reason))
 }
 

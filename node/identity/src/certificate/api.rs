@@ -1,7 +1,8 @@
-//! An edge's certificate for its API alone, which outlasts any absence from its hubs.
+//! An edge's API-only certificate, which stays valid for ten years, so that the API works while the edge is offline.
 //!
-//! It serves only as a server's certificate, and has no SPIFFE id. So no node takes its holder for a peer. It has the
-//! node's own name, and the addresses that operators gave its site. So a stolen key cannot pose as the API of another site.
+//! It is valid only for server authentication and has no SPIFFE id, so no node accepts its holder as a peer. It lists
+//! only the node's own name and the addresses that operators gave its site, so a stolen key cannot impersonate the API
+//! of another site.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -38,7 +39,7 @@ impl ApiCertificate {
     ) -> Result<String, IssueError> {
         let name = name_of(namespace, site, node);
         let mut params = common_params(node, now, ISSUER_LIFETIME)?;
-        // A client whose clock is behind may take it for as long as it takes the issuer.
+        // Valid from 1970, so that a client whose clock is behind accepts it whenever it accepts the issuer.
         params.not_before = rcgen::date_time_ymd(1970, 1, 2);
         params.serial_number = Some(serial(&format!("{name} {addresses:?}"), &key.0, now));
         params.is_ca = IsCa::ExplicitNoCa;
@@ -51,7 +52,8 @@ impl ApiCertificate {
                 Err(_) => SanType::DnsName(address.clone().try_into()?),
             });
         }
-        // A client that dials an IP address names no server. So this certificate also serves those of the node's machine.
+        // A client that dials an IP address sends no server name (SNI), so this certificate must cover the loopback
+        // addresses too.
         if addresses.iter().any(|address| address.parse::<IpAddr>().is_ok()) {
             let own = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
             params.subject_alt_names.extend(own.map(SanType::IpAddress));
@@ -75,7 +77,8 @@ impl ApiCertificate {
         (peer::key_of(leaf)? == node.author()).then_some(Self { name, chain })
     }
 
-    /// Loads the certificate in `dir/identity`. The next renewal replaces one that is missing or unfit.
+    /// Loads the certificate in `dir/identity`. Returns `None` if it is missing or invalid, in which case the next
+    /// renewal replaces it.
     pub fn load(dir: &Path, node: &NodeIdentity) -> Result<Option<Self>, IdentityError> {
         Ok(Directory::open(dir).read_api_chain()?.and_then(|text| Self::from_pem(node, &text)))
     }
@@ -90,7 +93,7 @@ impl ApiCertificate {
         (crate::directory::API_CHAIN, pem::encode_certificates(&self.chain).into_bytes())
     }
 
-    /// Returns whether the certificate is good for a host name or an IP address.
+    /// Returns whether the certificate is valid for a host name or an IP address.
     pub fn names(&self, address: &str) -> bool {
         let leaf = self.chain.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
         leaf.zip(ServerName::try_from(address).ok())
@@ -104,7 +107,7 @@ impl ApiCertificate {
         self.chain.iter().take(1).flat_map(peer::hosts_of).filter(is_of_site).collect()
     }
 
-    /// Returns the name by which clients ask for this certificate.
+    /// Returns the TLS server name by which clients select this certificate.
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -1,8 +1,8 @@
-//! Records of people's certificates, and the notes by which a hub learns of them.
+//! Records of issued user certificates, and the spool directory through which a hub learns of them.
 //!
-//! `driftless kubeconfig --user` signs with the hub's key, whether the hub runs or not. It keeps no copy of
-//! the certificate. It leaves a note of a few lines in `issued/` of the data directory. The hub takes the
-//! note up within a second, or at its next start.
+//! `driftless kubeconfig --user` signs with the hub's key, whether or not the hub is running, and keeps no copy of the
+//! certificate. It writes a short record to `issued/` in the data directory. The hub imports the record within a
+//! second, or at its next start.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Credential, PeerIdentity, Principal, TokenId};
 
-/// Maximum length of a note, in bytes. A certificate of a hundred roles takes a tenth of it.
+/// Maximum size of a spooled record, in bytes. A certificate with a hundred roles takes a tenth of it.
 const NOTE_BYTES_MAX: u64 = 64 * 1_024;
 
-/// Record of a certificate or token of a person or program, without its secret.
+/// Record of a certificate or token issued to a user or service account, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Issued {
@@ -36,8 +36,7 @@ pub struct Issued {
 }
 
 impl PeerIdentity {
-    /// Returns the id and the record of a person's or program's certificate, or `None` for a node's
-    /// certificate.
+    /// Returns the id and the record of a user's or service account's certificate, or `None` for any other certificate.
     pub fn issued(&self) -> Option<(TokenId, Issued)> {
         let Principal::User { name } = &self.principal else { return None };
         let issued = Issued {
@@ -52,10 +51,10 @@ impl PeerIdentity {
     }
 }
 
-/// Leaves a note of a certificate for the hub that owns this data directory.
+/// Spools the record of an issued certificate for the hub that owns this data directory.
 ///
-/// An administrator may run this command while the hub runs as another user. The hub's user could have put a
-/// link here, so no link is followed. The note is readable by all, because its directory keeps others out.
+/// An administrator may run this while the hub runs as another user, who could have planted a symbolic link here, so no
+/// link is followed. The file is world-readable, because its directory restricts access.
 pub fn leave_note(data_dir: &Path, fleet: &FleetId, credential: &Credential) -> io::Result<()> {
     let peer = PeerIdentity::from_connection_certs(fleet, &credential.chain).map_err(io::Error::other)?;
     let Some((id, issued)) = peer.issued() else { return Ok(()) };
@@ -81,12 +80,12 @@ pub fn leave_note(data_dir: &Path, fleet: &FleetId, credential: &Credential) -> 
     Ok(fsync(&directory)?)
 }
 
-/// A note that waits: its file, its id and its record. The hub removes the file once it has stored the
+/// A spooled record of an issued certificate: its file, id and content. The hub removes the file once it has stored the
 /// record.
 pub(crate) type Note = (PathBuf, TokenId, Issued);
 
-/// Returns the notes that wait, oldest first. An unreadable note is logged once, added to `skipped` and
-/// passed over.
+/// Returns the spooled records of issued certificates, oldest first. An unreadable file is logged once, added to
+/// `skipped` and ignored from then on.
 pub fn notes(data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> io::Result<Vec<Note>> {
     let entries = match fs::read_dir(directory(data_dir)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(vec![]),
@@ -95,7 +94,7 @@ pub fn notes(data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> io::Result<Vec
     let mut found = vec![];
     for entry in entries {
         let path = entry?.path();
-        // A file that is still being written has another name, which is no id.
+        // A file that is still being written has a temporary name, which does not parse as an id.
         let Some(id) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) else { continue };
         if skipped.contains(&path) {
             continue;
@@ -103,7 +102,7 @@ pub fn notes(data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> io::Result<Vec
         match read(&path) {
             Ok(issued) => found.push((path, id, issued)),
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "this is no note of a certificate");
+                tracing::warn!(path = %path.display(), %error, "skipping an unreadable record of an issued certificate");
                 skipped.insert(path);
             }
         }
@@ -115,7 +114,7 @@ pub fn notes(data_dir: &Path, skipped: &mut BTreeSet<PathBuf>) -> io::Result<Vec
 fn read(note: &Path) -> io::Result<Issued> {
     let about = fs::symlink_metadata(note)?;
     if !about.is_file() || about.len() > NOTE_BYTES_MAX {
-        return Err(io::Error::other("it is no short file"));
+        return Err(io::Error::other("not a regular file, or too large"));
     }
     Ok(serde_json::from_slice(&fs::read(note)?)?)
 }

@@ -18,13 +18,13 @@ const SIGNATURE_PREFIX: [u8; 10] = [0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x
 pub struct PeerIdentity {
     /// The fleet; always the expected one.
     pub fleet: FleetId,
-    /// The holder's name and place in the fleet.
+    /// The holder's identity within the fleet.
     pub principal: Principal,
     /// The holder's public key; for a node the author of its events.
     pub key: Author,
     /// Roles from an operator's certificate; empty for nodes.
     pub roles: Vec<String>,
-    /// Name of the hub that vouches for the holder. A hub vouches for itself.
+    /// Name of the hub that issued the certificate. A hub issues its own.
     pub issuer: String,
     /// Key with which that hub signed the certificate.
     pub issuer_key: Author,
@@ -61,10 +61,10 @@ pub enum PeerIdentityError {
         /// Fleet in the certificate.
         found: FleetId,
     },
-    /// A CA certificate takes the place of a leaf, or a leaf that of a CA certificate.
+    /// A CA certificate is used as a leaf, or a leaf as a CA certificate.
     #[error("{0}")]
     Usage(&'static str),
-    /// A hub vouched for another hub. Hubs may vouch only for edges and people.
+    /// A hub issued a certificate for another hub. Hubs may issue certificates only for themselves, edges and users.
     #[error("hub {issuer} signed a certificate for {subject}, which only the fleet authority may do")]
     ForgedHub {
         /// Hub that signed the certificate.
@@ -75,11 +75,11 @@ pub enum PeerIdentityError {
 }
 
 impl PeerIdentity {
-    /// Reads the chain that a connection presented: the leaf first, then the issuer.
+    /// Verifies and reads the chain that a connection presented: the leaf first, then the issuer.
     ///
-    /// The TLS library does not tell which of the presented certificates it used for its path. So this
-    /// function checks every signature up to the fleet's key itself, two in all. It does not look at the
-    /// clock, as the handshake has checked the times.
+    /// The TLS library does not report which of the presented certificates it used for its path, so this function
+    /// verifies both signatures up to the fleet's key itself. It does not check validity periods, because the handshake
+    /// has.
     pub fn from_connection_certs(
         fleet: &FleetId,
         chain: &[CertificateDer<'_>],
@@ -139,7 +139,7 @@ impl PeerIdentity {
     }
 }
 
-/// Returns whether the fleet's authority made `key` an issuer's with this certificate.
+/// Returns whether `certificate` is a CA certificate for `key`, signed by the fleet's authority.
 pub(crate) fn is_issuer(fleet: &FleetId, certificate: &CertificateDer<'_>, key: &Author) -> bool {
     parse(certificate).is_ok_and(|issuer| {
         let is_signed = check_signature(&issuer, &fleet.0, "the issuer", "the fleet's authority").is_ok();
@@ -181,8 +181,7 @@ fn check_signature(
 ) -> Result<(), PeerIdentityError> {
     let error = PeerIdentityError::Signature(what, by);
     let signed = certificate.tbs_certificate.as_ref();
-    // The parser is lenient about bytes that the signature does not cover. A certificate has exactly one form
-    // here.
+    // The parser is lenient about bytes that the signature does not cover, so require the one canonical encoding.
     let (head, signature) =
         certificate.as_raw().split_last_chunk::<SIGNATURE_BYTES>().ok_or(error.clone())?;
     if head.strip_suffix(&SIGNATURE_PREFIX).is_some_and(|head| head.ends_with(signed)) {

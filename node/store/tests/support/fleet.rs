@@ -34,7 +34,7 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A link that passes 128 bytes a millisecond.
+/// A slow link that transfers 128 bytes per millisecond.
 pub struct Thin<'a>(pub &'a UnixStream);
 
 impl Read for Thin<'_> {

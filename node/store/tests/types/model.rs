@@ -19,11 +19,12 @@ pub enum Rule {
     Register,
     /// A latest value that was set, plus all additions that the setter had not seen.
     Counter,
-    /// The same for a counter in a register, which is never set.
+    /// A counter within a register, which is never set: the sum of all additions.
     Sum,
     /// The elements that were added and not removed afterwards.
     Set,
-    /// The same for a list or text, in an order that agrees with what each writer saw.
+    /// For a list or text: the elements that were added and not removed, in an order consistent with what each writer
+    /// saw.
     Sequence,
     /// Any type and any edit: the value is readable, and is the last one written if that write saw all others.
     Any,
