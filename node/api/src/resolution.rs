@@ -1,4 +1,4 @@
-//! Resolution: the configurations of sites, their explanation, and the effect of planned changes.
+//! Endpoints for resolution: site configurations, explanations of their values, and the impact of planned changes.
 
 pub(crate) mod active;
 pub(crate) mod as_of;

@@ -1,4 +1,5 @@
-//! A node in memory for tests. The fleet's authority writes its replica, and its clock stands still.
+//! In-memory [`Backend`] for tests. It writes with the key of the fleet's authority, and its clock advances only on
+//! request.
 
 pub use crate::write::with_identity;
 
@@ -16,19 +17,19 @@ use super::*;
 /// 2026-11-22T14:00:00Z.
 pub const NOON_MS: u64 = 1_795_356_000_000;
 
-/// A node in memory.
+/// In-memory node that implements [`Backend`] for tests.
 pub struct Bench {
     held: Mutex<Held>,
     positions: signal::Sender<u64>,
     local: Local,
     now_ms: AtomicU64,
-    /// Answer of [`Backend::freshness`].
+    /// Value that [`Backend::freshness`] returns.
     pub freshness: Mutex<Freshness>,
     /// Operations that [`Backend::operate`] received.
     pub operations: Mutex<Vec<Operation>>,
     /// Active configuration of an edge.
     pub active: Option<signal::Sender<Option<Arc<Value>>>>,
-    /// Answers of [`Backend::presence`], by name of the site.
+    /// Values that [`Backend::presence`] returns, by site name.
     pub presences: Mutex<BTreeMap<String, Presence>>,
 }
 
@@ -38,7 +39,7 @@ impl Bench {
         Self::with_key(authority())
     }
 
-    /// Makes a second hub, which the first one has enrolled.
+    /// Creates a second hub of the same fleet, with its own key. The test must enrol it.
     pub fn second_hub() -> Self {
         Self::with_key(second_hub())
     }

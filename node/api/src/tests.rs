@@ -1,4 +1,4 @@
-//! Tests of the API from a client's view: requests to the router of a node in memory.
+//! Black-box tests of the API, which send requests to the router of an in-memory node.
 #![allow(clippy::unwrap_used)]
 
 mod auditing;
@@ -52,7 +52,7 @@ pub(crate) async fn report(rig: &Rig, site: &str, status: Value) {
     holds(rig, Kind::SiteStatus, site, json!({"status": status})).await;
 }
 
-/// Writes a document in the namespace acme to the replica, without the checks of the API.
+/// Writes a document in the namespace `acme` directly to the replica, bypassing the API's checks.
 pub(crate) async fn holds(rig: &Rig, kind: Kind, name: &str, resource: Value) {
     use driftless_core::replica::{ChangeRequest, Write};
     let document = Document::new(kind, "acme", name).unwrap();
@@ -61,7 +61,7 @@ pub(crate) async fn holds(rig: &Rig, kind: Kind, name: &str, resource: Value) {
     rig.bench.write(Box::new(move |held| drop(held.write(write).unwrap()))).await.unwrap();
 }
 
-/// A node and a client.
+/// In-memory node with a client for its API.
 pub(crate) struct Rig {
     pub(crate) bench: Arc<Bench>,
     pub(crate) api: Api,
@@ -69,7 +69,7 @@ pub(crate) struct Rig {
     pub(crate) caller: Option<Caller>,
 }
 
-/// An answer, read to its end.
+/// HTTP response with its body fully read.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,

@@ -1,7 +1,7 @@
-//! Parallel work over many items.
+//! Helpers for CPU-bound work: data parallelism, and offloading to blocking threads.
 //!
-//! One task at a time uses the machine's other threads. Further tasks run on their callers' threads. So many
-//! concurrent requests do not multiply the threads.
+//! Only one task at a time fans out to additional threads. Concurrent tasks run on their callers' threads, so many
+//! requests do not multiply the number of threads.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
@@ -17,14 +17,15 @@ const THREADS_MAX: usize = 8;
 /// Minimum number of items per thread.
 const ITEMS_PER_THREAD_MIN: usize = 256;
 
-/// The threads that tasks take turns at.
+/// Lock that lets one task at a time fan out to additional threads.
 #[derive(Debug, Default)]
 pub struct Threads(Mutex<()>);
 
 impl Threads {
-    /// Runs `work` over the items, split into consecutive parts. The results are in the order of the items.
+    /// Runs `work` on consecutive chunks of `items`, in parallel if no other task is doing so, and returns the results
+    /// in order.
     ///
-    /// It blocks until all parts are done, and passes on a panic of `work`.
+    /// It blocks until all chunks are done, and propagates a panic of `work`.
     pub fn spread<T: Sync, R: Send>(&self, items: &[T], work: impl Fn(&[T]) -> R + Sync) -> Vec<R> {
         let turn = match self.0.try_lock() {
             Ok(turn) => Some(turn),
@@ -33,7 +34,7 @@ impl Threads {
             Err(TryLockError::WouldBlock) => None,
         };
         let threads = match turn {
-            // The count of processors costs several files of the system.
+            // Skip `available_parallelism` for small inputs, because it reads several system files.
             Some(_) if items.len() <= ITEMS_PER_THREAD_MIN => 1,
             Some(_) => available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX),
             None => 1,
@@ -52,7 +53,7 @@ impl Threads {
     }
 }
 
-/// Runs work that may take long on a thread that blocks no request.
+/// Runs potentially slow work on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StatusError> {
@@ -63,22 +64,23 @@ pub(crate) async fn blocking<T: Send + 'static>(
     slot.take().ok_or_else(|| StatusError::internal("a thread dropped its work"))
 }
 
-/// Runs work to its end, even if the caller's client hangs up. Work that has to wait goes on as a task of its own.
+/// Runs a future to completion even if the caller is cancelled, as when its client disconnects. A future that is not
+/// immediately ready is spawned as its own task.
 pub(crate) async fn to_the_end<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, StatusError> {
     let mut work = Box::pin(work);
-    // A new task would often wake another thread.
+    // Poll inline first, because spawning a task would often wake another thread.
     match work.as_mut().now_or_never() {
         Some(result) => Ok(result),
         None => tokio::spawn(work).await.map_err(StatusError::internal),
     }
 }
 
-/// The place for a result that another thread finds.
+/// Cell through which another thread returns a result.
 ///
-/// The thread and the task that waits for it know nothing of the type. So the compiler translates them once, not for
-/// each type of result.
+/// It keeps the result type out of the closure's signature, so the thread and channel code is compiled once rather than
+/// for each result type.
 pub(crate) struct Slot<T>(Arc<Mutex<Option<T>>>);
 
 impl<T> Slot<T> {

@@ -1,7 +1,7 @@
-//! Writes: turns a client's request into one change of the replica, or an error.
+//! Write path: turns a client's request into one change of the replica, or an error.
 //!
-//! The node plans each request on the current state, and writes the plan while that state lasts. A refused
-//! write stages nothing.
+//! Each request is planned against the current state, and the plan is written only if that state is unchanged. A
+//! rejected write stages nothing.
 
 pub(crate) mod blast_radius_limit;
 pub(crate) mod enforcement;
@@ -31,7 +31,7 @@ use super::{Api, Caller, GROUP_VERSION};
 use crate::http::status_error::named;
 use plan::Plan;
 
-/// Metadata that the node sets. Clients send it back, and the node ignores it.
+/// Server-managed metadata fields, which are ignored when clients send them.
 const SERVER_METADATA: [&str; 8] = [
     "uid",
     "resourceVersion",
@@ -43,7 +43,7 @@ const SERVER_METADATA: [&str; 8] = [
     "selfLink",
 ];
 
-/// The change that a client wants.
+/// Write operation that a client requests.
 #[derive(Debug, Clone)]
 pub(crate) enum Wish {
     /// Create the document with this content.
@@ -54,82 +54,82 @@ pub(crate) enum Wish {
     Merge(Value),
     /// Apply a JSON patch (RFC 6902).
     JsonPatch(Value),
-    /// Lay a configuration over the document, which need not exist (server-side apply).
+    /// Server-side apply of a configuration. The document need not exist.
     Apply {
-        /// The fields that the manager wants.
+        /// The fields that the field manager wants to own.
         config: Value,
-        /// Whether the manager takes fields that others own.
+        /// Whether to take over fields that other managers own.
         is_forced: bool,
     },
     /// Delete the document.
     Delete,
 }
 
-/// What happens to fields that a kind does not have.
+/// How to handle fields that are not in a kind's schema (Kubernetes `fieldValidation`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnknownFields {
-    /// The node refuses the request as invalid.
+    /// Reject the request with 422 (the default).
     Invalid,
-    /// The node refuses the request as malformed.
+    /// Reject the request with 400 (`Strict`).
     Refused,
-    /// The node drops the fields.
+    /// Drop the fields silently (`Ignore`).
     Dropped,
-    /// The node drops the fields, and names them in warnings.
+    /// Drop the fields and list them in warnings (`Warn`).
     Warned,
 }
 
-/// A request to write.
+/// Authorised request to write one document.
 #[derive(Debug, Clone)]
 pub(crate) struct WriteRequest {
     pub(crate) document: Document,
     pub(crate) wish: Wish,
     pub(crate) caller: Caller,
     pub(crate) reason: String,
-    /// The command that this write is a part of.
+    /// Id of the command that this write is part of.
     pub(crate) batch: Option<Batch>,
     pub(crate) time_ms: u64,
-    /// The client's name as a manager of fields.
+    /// Name of the client's field manager.
     pub(crate) manager: String,
     pub(crate) unknown_fields: UnknownFields,
-    /// Position at which the client read the document, as a precondition of a deletion.
+    /// Precondition of a deletion: the log position at which the client read the document.
     pub(crate) version: Option<u64>,
-    /// Incarnation that the client means, as a precondition of a deletion.
+    /// Precondition of a deletion: the uid (incarnation) that the client expects.
     pub(crate) uid: Option<String>,
     pub(crate) dry_run: bool,
-    /// Whether the caller has already checked an override against enforced paths, at all sites that it could
-    /// apply to.
+    /// Whether the caller of the write path checks the override against enforced paths itself, at all sites that it
+    /// could apply to, so that planning skips that check.
     pub(crate) is_within_bounds: bool,
 }
 
 /// Result of a write.
 #[derive(Debug, Clone)]
 pub(crate) struct WriteOutcome {
-    /// The resource after the write or dry run; for a deletion, the last one.
+    /// The resource after the write or dry run; for a deletion, its last state.
     pub(crate) view: View,
     /// Whether the document is new.
     pub(crate) created: bool,
-    /// Whether the document is deleted. Finalizers can hold it.
+    /// Whether the document was deleted. False while finalizers block the deletion.
     pub(crate) deleted: bool,
     /// Warnings about effects on sites, as far as these were computed.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Plans and stages a write in one turn of the owner, so that no other write comes between.
+/// Plans and stages a write in a single command on the writer thread, so that no other write can interleave.
 pub(crate) fn write(api: &Api, held: &mut Held, request: WriteRequest) -> Result<WriteOutcome, StatusError> {
     Plan::new(api, held, request)?.write(api, held)
 }
 
-/// Returns a reason that ends with further words. It shortens the reason to make room for them.
+/// Appends `words` to a reason, truncating the reason so that the result fits the size limit.
 pub(crate) fn reason_with(reason: &str, words: &str) -> String {
     let room = NOTE_BYTES_MAX.saturating_sub(words.len() + 1);
     let kept = (0..=room.min(reason.len())).rfind(|end| reason.is_char_boundary(*end)).unwrap_or(0);
     format!("{} {words}", &reason[..kept]).trim_start().to_owned()
 }
 
-/// Checks that this node takes changes, and that they can have effect.
+/// Checks that this node accepts writes and that they would take effect.
 ///
-/// A node that just joined serves requests before it has received its own enrolment. A restored node first
-/// has to catch up. Both conditions end by themselves, so the node asks the client to try again.
+/// A revoked node fails with 403. A node that has just joined but not received its own enrolment, or a restored node
+/// that is still catching up, fails with a retryable 503, because both conditions resolve themselves.
 pub(crate) fn check_may_write(held: &Held) -> Result<(), StatusError> {
     if let Some(why) = own_revocation::refuses(held).map_err(StatusError::internal)? {
         return Err(StatusError::outcast(why));
@@ -156,8 +156,8 @@ pub(crate) fn causes(errors: Vec<FieldError>) -> Vec<Cause> {
 
 /// Returns the part of a resource that clients may write.
 ///
-/// It drops metadata that the node sets, and the status of kinds that operators write. It also checks that
-/// the content names this document.
+/// It drops server-managed metadata, and the status of kinds that operators write. It also checks that the kind, name
+/// and namespace in the content match `document`.
 fn written_part(document: &Document, mut resource: Value) -> Result<Value, StatusError> {
     let Some(fields) = resource.as_object_mut() else {
         return Err(StatusError::bad_request("a resource is a JSON object"));
@@ -195,9 +195,9 @@ fn written_part(document: &Document, mut resource: Value) -> Result<Value, Statu
     Ok(resource)
 }
 
-/// Completes planned resources with their identities, and checks them like writes.
+/// Fills in the identity of planned resources, and validates them as a write would.
 ///
-/// Fields of a newer version are accepted if the plan leaves them unchanged.
+/// Fields from a newer release are accepted if the plan leaves them unchanged.
 pub(crate) async fn planned_resources(
     api: &Api,
     planned: Vec<(Document, Value)>,

@@ -48,9 +48,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DROPPED_BYTES_MAX: usize = 256 << 20;
 /// Node-local records that a snapshot includes. Tokens are excluded, because a restore would reset their use counts.
 pub const KEPT_RECORDS: [&str; 1] = ["active"];
-/// Prefix of the node's own records in a snapshot.
+/// Name prefix of node-local records in a snapshot.
 pub const RECORD_PREFIX: &str = "record/";
-/// Prefix of the identity's files in a snapshot.
+/// Name prefix of the node's identity files in a snapshot.
 pub const IDENTITY_PREFIX: &str = "identity/";
 
 #[derive(Debug, Default, Deserialize)]

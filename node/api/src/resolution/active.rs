@@ -1,7 +1,7 @@
-//! `GET /v1/config` returns an edge's active configuration to programs of the site.
+//! `GET /v1/config` serves an edge's active configuration to applications at the site.
 //!
-//! The ETag is the `configHash`. With `If-None-Match` and `?wait=60s`, the node answers when the
-//! configuration changes, or with 304 when the wait is over.
+//! The ETag is the `configHash`. With `If-None-Match` and `?wait=60s` it is a long poll, which returns when the
+//! configuration changes, or with 304 on timeout.
 
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
@@ -21,7 +21,7 @@ struct ConfigQuery {
     wait: Option<String>,
 }
 
-/// Answers with the active configuration.
+/// Serves the active configuration.
 pub(crate) async fn config(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,

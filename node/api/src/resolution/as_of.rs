@@ -1,9 +1,8 @@
-//! `?at=`: resources, resolutions and explanations at a past time.
+//! Time travel (`?at=`): resources, resolutions and explanations as of a past time.
 //!
-//! A moment is a time (RFC 3339), a duration before now, or an event. An event stands for the time from which
-//! it counts. The node computes the past state from its events up to that time, by the clocks of their
-//! authors. See [`driftless_core::replica::as_of`]. It reads logs page by page, and executes events on
-//! threads that block no request.
+//! A point in time is an RFC 3339 timestamp, a duration before now, or an event id, which means the time from which
+//! that event counts. The node reconstructs the past state by replaying its events up to that time, by their authors'
+//! clocks; see [`driftless_core::replica::as_of`]. Logs are read page by page, and replayed on blocking threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,17 +16,17 @@ use crate::http::status_error::StatusError;
 use crate::propagation::trace::{ChangeName, find};
 use crate::threads::blocking;
 
-/// Number of bytes of a log that one turn of the replica's owner reads.
+/// Number of log bytes per read on the writer thread.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
-/// Maximum number of bytes of events that one question about the past holds in memory.
+/// Maximum size of the events of one scope that a time-travel query keeps in memory, in bytes.
 const HISTORY_BYTES_MAX: usize = 64 << 20;
-/// Size of an event without its operations, in bytes.
+/// Estimated size of an event without its operations, in bytes.
 const HEADER_BYTES: usize = 512;
-/// Minimum number of hex digits that name an event.
+/// Minimum length of an event id prefix, in hex digits.
 const EVENT_CHARS_MIN: usize = 8;
 
-/// Parses a moment, in milliseconds since 1970. Times are shown without fractions, so a time without one
-/// means the end of its second.
+/// Parses a timestamp, a duration before now or an event id into Unix milliseconds. Times are displayed in whole
+/// seconds, so a timestamp without a fraction means the end of that second.
 pub(crate) async fn moment(api: &Api, name: &str, text: &str) -> Result<u64, StatusError> {
     if let Some(time_ms) = end_of_second(text) {
         return Ok(time_ms);
@@ -47,7 +46,7 @@ pub(crate) async fn moment(api: &Api, name: &str, text: &str) -> Result<u64, Sta
     }
 }
 
-/// Returns the moment that a query names, if it names one.
+/// Parses an optional `at` parameter into Unix milliseconds.
 pub(crate) async fn moment_of(api: &Api, text: Option<&str>) -> Result<Option<u64>, StatusError> {
     match text.filter(|text| !text.is_empty()) {
         Some(text) => moment(api, "at", text).await.map(Some),
@@ -70,7 +69,7 @@ pub(crate) async fn documents(
     collect(api, scopes, move |document| wanted.contains(document), time_ms).await
 }
 
-/// Returns the wanted documents of these scopes as of a time.
+/// Reconstructs the documents in `scopes` that `wanted` accepts, as of `time_ms`.
 pub(crate) async fn collect(
     api: &Api,
     scopes: BTreeSet<Scope>,
@@ -102,7 +101,8 @@ pub(crate) async fn collect(
     Ok(past)
 }
 
-/// Hands over every event of a scope in log order, page by page. A page has all events of a write.
+/// Calls `take` with all events of a scope in log order, one page at a time. The events of one write are never split
+/// across pages.
 pub(crate) async fn each_page(
     api: &Api,
     scope: &Scope,
@@ -121,7 +121,7 @@ pub(crate) async fn each_page(
     }
 }
 
-/// Returns an error that tells from when on the document's state is known.
+/// Returns the 410 error for a state that was compacted, with the time at which the document's history begins.
 pub(crate) fn gone(forgotten: &Forgotten) -> StatusError {
     let document = &forgotten.document;
     StatusError::expired(format!(

@@ -1,7 +1,9 @@
-//! `/v1/cluster` connects an edge with the process that runs its site's cluster.
+//! `/v1/cluster`: the channel between an edge and the `driftless cluster` process that reconciles its site's Kubernetes
+//! cluster.
 //!
-//! `GET` returns the goal, and waits for another one as `/v1/config` does. `PUT` takes a report, and shows that the
-//! process lives. The first report makes the edge keep a goal, and `DELETE` ends that.
+//! `GET` returns the desired cluster state (`goal`), with long polling as in `/v1/config`. `PUT` submits a report,
+//! which also serves as a heartbeat. The first report makes the edge maintain a desired cluster state, and `DELETE`
+//! stops that.
 
 use std::sync::Arc;
 
@@ -23,39 +25,40 @@ use crate::http::server::Stop;
 use crate::http::status_error::named;
 use crate::{Api, Caller, StatusError};
 
-/// Most restorations that wait for the edge's applier. Older ones are dropped.
+/// Maximum number of drift restorations queued for the edge's applier. The oldest are dropped.
 const RESTORED_MAX: usize = 1_024;
 
-/// What the API and the applier of an edge share about the cluster.
+/// State that an edge's API and applier share about the site's cluster.
 #[derive(Debug, Default)]
 pub struct ClusterLine {
-    /// The goal, as JSON.
+    /// Desired cluster state, as JSON.
     pub goal: watch::Sender<Option<Arc<Value>>>,
-    /// What the process has said. A report without news wakes no reader.
+    /// Latest reports from the `driftless cluster` process. An unchanged report notifies no receiver.
     pub heard: watch::Sender<Heard>,
 }
 
-/// What the process has said in this run of the edge.
+/// What the `driftless cluster` process has reported since the edge started.
 #[derive(Debug, Default)]
 pub struct Heard {
-    /// Whether the node runs a cluster.
+    /// Whether this node manages a cluster.
     pub is_used: bool,
-    /// The last report, without its restorations.
+    /// The last report, without its `restored` list.
     pub report: Option<Arc<Report>>,
-    /// The time of that report.
+    /// Time at which the last report arrived.
     pub at: Option<Instant>,
-    /// Restorations that the applier has not taken yet.
+    /// Drift restorations that the applier has not consumed yet.
     pub restored: Vec<Drifted>,
 }
 
 #[derive(Deserialize)]
 struct Question {
     wait: Option<String>,
-    /// The `etag` of the goal that the client has, or `none`.
+    /// `etag` of the desired cluster state that the client already has, or `none`.
     have: Option<String>,
 }
 
-/// Answers with `{etag, goal}`. The goal is null until the site has one, and absent if the client has it.
+/// Serves the desired cluster state as `{etag, goal}`. `goal` is null until the site has one, and omitted if the client
+/// already has it.
 pub(crate) async fn goal(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -80,7 +83,7 @@ pub(crate) async fn goal(
     }))
 }
 
-/// Takes a report.
+/// Accepts a report from the `driftless cluster` process.
 pub(crate) async fn report(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -105,7 +108,7 @@ pub(crate) async fn report(
     Ok(Json(json!({})))
 }
 
-/// Makes the edge forget the cluster. The cluster keeps its objects.
+/// Makes the edge stop managing the cluster. The cluster's objects are left in place.
 pub(crate) async fn leave(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -122,7 +125,7 @@ fn writable_line<'a>(api: &'a Api, caller: &Caller) -> Result<&'a ClusterLine, S
     Ok(line)
 }
 
-/// Returns the line, and the document of this kind that has the name of the edge's site.
+/// Returns the cluster channel, and the document of `kind` named after the edge's site. Fails on a hub.
 fn line(api: &Api, kind: Kind) -> Result<(&ClusterLine, Document), StatusError> {
     let own =
         api.local().site.as_ref().and_then(|(namespace, site)| Document::new(kind, namespace, site).ok());

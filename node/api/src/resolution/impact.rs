@@ -1,8 +1,7 @@
-//! `POST /v1/impact` returns the sites whose configuration would change with given resources, and the
-//! changes.
+//! `POST /v1/impact` computes the blast radius of planned resources: which sites' configurations would change, and how.
 //!
-//! Nothing is stored. The node skips sites that a change cannot affect, judging by their labels. It resolves
-//! the others with and without the change; [`driftless_core::resolve::impact`] compares the results.
+//! Nothing is stored. Sites whose labels rule out any effect are skipped. The others are resolved with and without the
+//! change, and [`driftless_core::resolve::impact`] compares the results.
 
 mod tally;
 
@@ -33,7 +32,7 @@ use tally::Tally;
 
 pub(crate) use tally::Effect;
 
-/// Maximum number of resources in one question.
+/// Maximum number of resources per request.
 const RESOURCES_MAX: usize = 20_000;
 
 /// A document and its planned resource; `None` for a planned deletion.
@@ -50,16 +49,16 @@ struct Question {
     /// Planned deletions: kind, namespace and name.
     #[serde(default)]
     delete: Vec<Value>,
-    /// Maximum number of changed sites, above which the node refuses the question.
+    /// Maximum number of changed sites, above which the request is rejected.
     max_sites: Option<String>,
-    /// Number of changed sites that passes the limit of a namespace.
+    /// Number of changed sites that is permitted despite a lower namespace limit.
     permit_sites: Option<String>,
-    /// Whether the client only asks if it may make these changes. The limits of namespaces then count too.
+    /// Whether the client only wants to know if the changes would be allowed. The namespace limits then apply too.
     #[serde(default)]
     check: bool,
 }
 
-/// Answers with the blast radius.
+/// Serves `POST /v1/impact`.
 pub(crate) async fn of_question(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -82,7 +81,7 @@ pub(crate) async fn of_question(
     let apply: Vec<(Document, Value)> = apply.collect::<Result<_, StatusError>>()?;
     let delete = question.delete.iter().map(|name| document_of(&namespace, name));
     let delete = delete.collect::<Result<Vec<_>, _>>()?;
-    // The answer reveals current values, so the caller must be allowed to read them.
+    // The response reveals current values, so the caller must be allowed to read them.
     for document in apply.iter().map(|(document, _)| document).chain(&delete) {
         match document.kind() {
             Kind::Site => check_reading_site(&api, &caller, document)?,
@@ -126,7 +125,8 @@ pub(crate) async fn of_question(
     Ok(Json(tally.to_json(sites)))
 }
 
-/// Refuses changes that together reach too many sites of a namespace. Returns the limits, and the number of these sites.
+/// Rejects changes that together affect too many sites of a namespace. Returns the effective limits and the number of
+/// affected sites.
 pub(crate) async fn check_together(
     api: &Api,
     namespace: &str,
@@ -140,7 +140,7 @@ pub(crate) async fn check_together(
     blocking(move || Ok((limits, comparison.within(&own, limits)?.len()))).await?
 }
 
-/// Returns the limits on changes in a namespace.
+/// Returns the blast radius limits for a namespace, combined with the client's limit `requested`.
 pub(crate) async fn limits_in(
     api: &Api,
     namespace: &str,
@@ -150,7 +150,7 @@ pub(crate) async fn limits_in(
     api.read(move |held| Limits::of(held, &namespace, asked)).await?
 }
 
-/// Returns the document of a resource, or of an entry that names one.
+/// Returns the document that a resource or a `{kind, namespace, name}` reference identifies.
 fn document_of(namespace: &str, resource: &Value) -> Result<Document, StatusError> {
     let text = |pointers: &[&str]| {
         let found = pointers.iter().find_map(|pointer| resource.pointer(pointer)?.as_str());
@@ -178,7 +178,7 @@ pub(crate) struct Changed<'a> {
     pub(crate) why: Option<String>,
 }
 
-/// A namespace before and after the planned change.
+/// Resolution inputs of a namespace before and after a planned change.
 pub(crate) struct Comparison {
     before: Arc<NamespaceInputs>,
     after: NamespaceInputs,
@@ -199,7 +199,7 @@ pub fn concerns_many(document: &Document) -> bool {
 }
 
 impl Comparison {
-    /// Collects the inputs of a comparison, on the owner's thread.
+    /// Reads the inputs of a comparison, including the sites, from the replica.
     pub(crate) async fn collect(
         api: &Api,
         namespace: &str,
@@ -234,7 +234,7 @@ impl Comparison {
         Self { facts, ..self }
     }
 
-    /// Refuses overrides of many sites that write to a path enforced by a profile, in the planned state.
+    /// Rejects selector overrides that, in the planned state, write to a path that a profile enforces.
     pub(crate) fn check_bounds(&self, api: &Api) -> Result<(), StatusError> {
         let sites: Vec<&SiteFacts> = self.facts.values().map(Arc::as_ref).collect();
         let wide = |document: &&Document| document.kind() == Kind::Override && document.owner().is_none();
@@ -245,7 +245,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns whether a planned override of many sites selects none.
+    /// Returns whether a planned selector override matches no site.
     pub(crate) fn has_idle_override(&self) -> bool {
         let is_idle = |document: &Document| {
             let Some(spec) = self.after.spec(document).filter(|_| document.kind() == Kind::Override) else {
@@ -284,7 +284,7 @@ impl Comparison {
         parts.into_iter().flatten().collect()
     }
 
-    /// Returns these sites, unless they are too many.
+    /// Returns the sites whose configuration would change, or an error if they exceed `limits`.
     pub(crate) fn within(&self, api: &Api, limits: Limits) -> Result<Vec<Changed<'_>>, StatusError> {
         let changed = self.changed(api);
         let first: Vec<String> =
@@ -313,7 +313,7 @@ impl Comparison {
         tally
     }
 
-    /// Visits the sites that the change may affect, in parallel parts. The results are in order.
+    /// Visits the sites that the change may affect, in parallel chunks, and returns one accumulator per chunk in order.
     fn each<'a, R: Default + Send>(
         &'a self,
         api: &Api,
@@ -364,7 +364,7 @@ enum Case<'a> {
     Deleted,
 }
 
-/// A site before and after the change.
+/// A site's resolution inputs before and after the change.
 enum Pair<'a> {
     Both(&'a Inputs<'a>, &'a Inputs<'a>),
     Created,

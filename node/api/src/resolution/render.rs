@@ -23,7 +23,7 @@ use crate::http::status_error::StatusError;
 use crate::threads::blocking;
 use crate::{Api, Caller};
 
-/// Maximum number of past states in which a node looks for an active configuration. Each costs a read of the logs.
+/// Maximum number of past states searched for an active configuration. Each costs a scan of the logs.
 const STATES_TRIED_MAX: usize = 12;
 
 #[derive(Deserialize)]
@@ -36,14 +36,14 @@ struct Question {
     active: Option<String>,
     /// Path whose values are rendered.
     path: Option<String>,
-    /// Name of a ConfigMap; its namespace and key follow.
+    /// Name of the ConfigMap to render. `map_namespace` and `key` give its namespace and data key.
     name: Option<String>,
     map_namespace: Option<String>,
     key: Option<String>,
 }
 
-/// Answers with the text. Its ETag is the `configHash` of the whole configuration. A client that holds it gets
-/// 304.
+/// Serves the rendered configuration. The ETag is the `configHash` of the whole configuration, and a matching
+/// `If-None-Match` gets 304.
 pub(crate) async fn render(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -76,8 +76,8 @@ pub(crate) async fn render(
     Ok(([(header::CONTENT_TYPE, media_type), (header::ETAG, etag)], text).into_response())
 }
 
-/// Returns the desired configuration. Fails for a site that does not resolve, because programs would apply a
-/// partial or empty configuration.
+/// Returns the desired configuration. Fails if the site does not resolve or has no profile, because consumers would
+/// otherwise apply a partial or empty configuration.
 fn wanted(site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusError> {
     if let Some(failure) = &resolution.failed {
         return Err(StatusError::unprocessable(format!("the site does not resolve: {failure}")));
@@ -97,8 +97,8 @@ fn wanted(site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusErro
     }))
 }
 
-/// Returns the active configuration. An edge holds that of its own site. Other nodes know its hash, and look
-/// for a state of their own that has it.
+/// Returns the active configuration. An edge stores that of its own site; other nodes know only its hash, and search
+/// their current and past states for a match.
 async fn active(api: &Api, site: &SiteFacts, resolution: &Resolution) -> Result<Value, StatusError> {
     let own = (site.document.namespace().to_owned(), site.document.name().to_owned());
     if api.local().site.as_ref() == Some(&own)
@@ -122,7 +122,8 @@ async fn active(api: &Api, site: &SiteFacts, resolution: &Resolution) -> Result<
     }
 }
 
-/// Looks for a configuration among the states that this node had when the site applied it, and just before.
+/// Searches this node's past states around the time at which the site applied `hash` for a configuration with that
+/// hash.
 async fn earlier(api: &Api, site: &SiteFacts, hash: &str) -> Result<Option<Value>, StatusError> {
     let applied =
         site.report.as_deref().and_then(|report| report.pointer("/status/active/appliedAt")?.as_str());

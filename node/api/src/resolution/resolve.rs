@@ -33,19 +33,19 @@ struct Question {
     /// Planned resources.
     #[serde(default)]
     with: Vec<Value>,
-    /// A moment; the default is now.
+    /// Past time to resolve at. Defaults to now.
     at: Option<String>,
 }
 
-/// Inputs of a question about one site.
+/// Everything needed to resolve one site, now or at a past time.
 pub(crate) struct About {
     pub(crate) desired: Arc<NamespaceInputs>,
     pub(crate) site: SiteFacts,
-    /// Documents of the past, if the question is about a past time.
+    /// Reconstructed past documents, if the query is about a past time.
     pub(crate) past: Option<PastDocuments>,
 }
 
-/// Answers with the resolution. A site that does not resolve gives a normal answer, not an error.
+/// Serves a site's resolution. A site that fails to resolve is a normal response, not an error.
 pub(crate) async fn resolve(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -86,8 +86,7 @@ pub(crate) async fn resolve(
     .await
 }
 
-/// Collects the inputs of a question about one site, now or at a past time. Checks that the caller may read
-/// it.
+/// Collects the resolution inputs of one site, now or at a past time, after checking that the caller may read it.
 pub(crate) async fn about(
     api: &Api,
     caller: &Caller,
@@ -103,7 +102,8 @@ pub(crate) async fn about(
     api.read(move |held| about_now(&own, held, &document)).await?
 }
 
-/// Collects the inputs of a site from the last complete state, so that no script acts on half of a backlog.
+/// Collects the resolution inputs of a site from the last complete state, so that no script acts on a partially
+/// received backlog.
 pub(crate) async fn about_complete(
     api: &Api,
     caller: &Caller,
@@ -126,7 +126,7 @@ pub(crate) async fn about_complete(
     read.await?
 }
 
-/// Collects the inputs of a question about one site as of now, in a turn of the owner.
+/// Collects the current resolution inputs of one site, inside a read of the replica.
 pub(super) fn about_now(api: &Api, held: &Held, site: &Document) -> Result<About, StatusError> {
     let facts = SiteFacts::collect(held, site).map_err(StatusError::internal)?;
     let facts = facts.ok_or_else(|| StatusError::not_found(named(site)))?;
@@ -148,7 +148,7 @@ pub(super) fn readable_site(
     Ok(document)
 }
 
-/// Reads the histories of all documents that can affect the site's desired configuration.
+/// Reconstructs a site's resolution inputs as of `at_ms` from the histories of all documents that can affect it.
 pub(super) async fn about_past(api: &Api, site: Document, at_ms: u64) -> Result<About, StatusError> {
     let namespace = site.namespace().to_owned();
     let profiles = Scope::profiles(&namespace);
@@ -171,7 +171,7 @@ pub(super) async fn about_past(api: &Api, site: Document, at_ms: u64) -> Result<
     Ok(About { desired: Arc::new(desired), site: facts, past: Some(past) })
 }
 
-/// Returns an error that the site did not exist then, and the time of its creation.
+/// Builds the error for a site that did not exist at the requested time, including its creation time if known.
 async fn not_there_then(api: &Api, site: Document) -> Result<StatusError, StatusError> {
     let asked = site.clone();
     let now = api.read(move |held| held.get(&asked)).await?.map_err(StatusError::internal)?;

@@ -1,4 +1,4 @@
-//! `GET /v1/spread` returns the values that the sites of a namespace have at a path, each with its sites.
+//! `GET /v1/spread` groups the sites of a namespace by their value at a path.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ struct Question {
     namespace: Option<String>,
 }
 
-/// The sites with one value.
+/// One value, with the sites that should run it and those that do.
 #[derive(Default)]
 struct Sites<'a> {
     value: Option<&'a Value>,
@@ -32,10 +32,10 @@ struct Sites<'a> {
     running: Vec<&'a str>,
 }
 
-/// Answers `{values: [{value, desired, running}], unknown}`. `value` is absent for sites without the path.
+/// Returns `{values: [{value, desired, running}], unknown}`. `value` is absent for sites that lack the path.
 ///
-/// A site reports the hash of what it runs. The node knows the values of each hash that some site should run now. Other
-/// sites are `unknown`.
+/// Sites report only the hash of what they run, and this node knows the values only for hashes that are currently
+/// desired at some site. Other sites are listed as `unknown`.
 pub(crate) async fn values(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -56,7 +56,7 @@ pub(crate) async fn values(
             resolving.map(|site| (&*site.outcome.config_hash, *site)).collect();
         let (inputs, pointer) = (inputs.of_many(), path.to_pointer());
         let value_of = |site: &Resolved| {
-            // A write may have come between the two reads. So the hash is that of this resolution.
+            // A write may have intervened between the two reads, so use the hash of this resolution.
             let mut resolution = resolve(&inputs.inputs(&site.facts));
             (resolution.config_hash, resolution.values.pointer_mut(&pointer).map(Value::take))
         };

@@ -1,7 +1,7 @@
 //! `GET /v1/why` and `/v1/why-not` explain a site's value, down to the author of the deciding write.
 //!
-//! Resolution names the deciding object, and the place in it. The replica gives the author, time and reason
-//! of the write at that place. It also gives concurrent values that are still listed as conflicts.
+//! Resolution identifies the deciding object and the path in it. The replica supplies the author, time and reason of
+//! the write at that path, and any concurrent values that are still listed as conflicts.
 
 pub(crate) mod values;
 
@@ -35,7 +35,7 @@ use crate::threads::blocking;
 use crate::write::warnings;
 use crate::{Api, Caller};
 
-/// Maximum number of existing keys that an answer lists for a missing one.
+/// Maximum number of existing keys suggested when a path is not found.
 const KEYS_TOLD_MAX: usize = 20;
 /// Warning about an explanation that includes provisional events.
 const PROVISIONAL: &str = "this node holds changes from a transfer that has not finished (see `driftless status`). \
@@ -46,7 +46,7 @@ struct Question {
     site: String,
     namespace: Option<String>,
     path: String,
-    /// A moment; the default is now.
+    /// Past time to explain. Defaults to now.
     at: Option<String>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn why(
             let about = about_past(&api, site, at_ms).await?;
             blocking(move || Explained::of(&about, &path, |document| past_state(&about, document))).await??
         }
-        // One turn of the owner reads the value and its author, so that no write comes between.
+        // Read the value and its author in a single read of the replica, so that no write can interleave.
         None => {
             let own = api.clone();
             let explained = api.read(move |held| {
@@ -92,12 +92,12 @@ struct Explained {
     explanation: Explanation,
     config_hash: String,
     states: States,
-    /// Profiles that the site gets at another revision than their newest, each with the newest.
+    /// Profiles that apply to the site at a revision other than their newest, each with both revisions.
     pinned: Vec<Value>,
 }
 
 impl Explained {
-    /// Resolves a site and explains a value. `state` reads a document at the moment of the inputs.
+    /// Resolves a site and explains one value. `state` must read documents as of the same time as the inputs.
     fn of(
         about: &About,
         path: &str,
@@ -138,7 +138,7 @@ impl Explained {
     }
 }
 
-/// Returns the state of a document whose values the site gets.
+/// Returns the state of a document at the revision that applies to the site.
 fn present_state(
     held: &Held,
     about: &About,
@@ -160,7 +160,7 @@ fn past_state(about: &About, document: &Document) -> Result<Option<Arc<DocumentS
     state.map_err(|forgotten| as_of::gone(&forgotten))
 }
 
-/// Lists the existing keys near a path, in case of a typing error.
+/// Formats a hint that lists the existing keys nearest to a missing path, in case of a typo.
 fn beside(values: &Value, path: &str) -> String {
     let Ok(path) = Path::parse(path) else { return String::new() };
     let mut at = values;
@@ -185,11 +185,11 @@ struct NotQuestion {
     site: String,
     namespace: Option<String>,
     profile: String,
-    /// A moment; the default is now.
+    /// Past time to explain. Defaults to now.
     at: Option<String>,
 }
 
-/// Answers whether a profile applies to a site, and which term failed.
+/// Reports whether a profile applies to a site, and if not, which selector term failed.
 pub(crate) async fn why_not(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -217,10 +217,10 @@ pub(crate) async fn why_not(
     })))
 }
 
-/// States of the documents that contributed.
+/// States of the documents that contributed to a value.
 type States = Vec<(Document, Arc<DocumentState>)>;
 
-/// Returns the documents that contributed, with those that set variables.
+/// Returns the documents that contributed to a value, including those that set its variables.
 fn documents(site: &Document, explanation: &Explanation) -> Vec<Document> {
     let namespace = site.namespace();
     let contributed = contributions(explanation).filter_map(|found| document(namespace, found));
@@ -235,14 +235,14 @@ fn documents(site: &Document, explanation: &Explanation) -> Vec<Document> {
     documents
 }
 
-/// Place at which a variable got its value.
+/// Document and JSON pointer from which a variable got its value.
 struct GivenAt {
     kind: Kind,
     name: String,
     pointer: String,
 }
 
-/// Finds the place that gives a variable its value.
+/// Finds the document and JSON pointer that give a variable its value.
 fn place_of(found: &Variable, site: &str, variable: &str) -> Option<GivenAt> {
     let at = |kind, name: &str, pointer| Some(GivenAt { kind, name: name.to_owned(), pointer });
     let of_site = |pointer| at(Kind::Site, site, pointer);
@@ -258,7 +258,7 @@ fn place_of(found: &Variable, site: &str, variable: &str) -> Option<GivenAt> {
                 let pointer = below("/status/claims", claim);
                 Some(GivenAt { kind: Kind::SiteStatus, name: site.to_owned(), pointer })
             }
-            // A site's own name comes from no event.
+            // A site's name is not written by any event.
             _ => None,
         },
     }

@@ -9,7 +9,7 @@ use super::{Answer, *};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Another person changes a resource, an hour after the previous change.
+/// Patches a resource as user `who`, an hour after the previous change.
 async fn patch(rig: &mut Rig, who: &str, path: &str, reason: &str, patch: Value) -> Answer {
     rig.bench.pass(HOUR_MS);
     rig.caller = Some(Caller { name: who.into(), roles: vec!["admin".into()], site: None });

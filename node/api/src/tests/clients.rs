@@ -1,4 +1,4 @@
-//! Tests of what Kubernetes clients and proxies ask for before they read a resource.
+//! Tests of compatibility with Kubernetes clients and proxies: discovery, content negotiation, probes and reviews.
 
 mod damage;
 mod events;
@@ -11,7 +11,7 @@ use super::*;
 
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
 
-/// Returns the answer to a GET with this `Accept` header.
+/// Sends a GET with this `Accept` header.
 async fn get_as(rig: &Rig, path: &str, accept: &str) -> Answer {
     rig.ask(Request::get(path).header(header::ACCEPT, accept).body(Body::empty()).unwrap()).await
 }
@@ -28,7 +28,7 @@ async fn a_slash_at_the_end_of_a_path_changes_nothing() {
         assert_eq!(answer.status, StatusCode::OK, "{path}");
         assert_eq!(rig.get(&format!("{path}/")).await.text, answer.text, "{path}/");
     }
-    // The rule of the route holds for both paths.
+    // The route's access rule applies to both paths.
     let stranger = Rig { caller: None, ..Rig::hub() };
     assert_eq!(stranger.get("/version/").await.status, StatusCode::OK);
     assert_eq!(stranger.get("/apis/").await.status, StatusCode::UNAUTHORIZED);
@@ -142,7 +142,7 @@ async fn helm_learns_where_it_can_keep_releases() {
     }
 }
 
-/// Returns a hub and a person with one role.
+/// Returns a hub with a caller that has one role.
 fn person(role: &str) -> Rig {
     let caller = Caller { name: "user/mia".into(), roles: vec![role.into()], site: None };
     Rig { caller: Some(caller), ..Rig::hub() }
@@ -220,7 +220,7 @@ async fn client_generators_can_read_the_description() {
                 item.as_object().unwrap().iter().filter(|(key, _)| *key != "parameters")
             {
                 assert!(ids.insert(operation["operationId"].to_string()), "{}", operation["operationId"]);
-                // The description names nothing that the node does not route.
+                // Every path in the OpenAPI document must have a route.
                 let rule =
                     Rule::of_path(&method.to_uppercase().parse().unwrap(), &path.replace(['{', '}'], ""));
                 assert!(rule.is_some(), "{method} {path}");

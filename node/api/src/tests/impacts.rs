@@ -11,7 +11,7 @@ use super::{Answer, *};
 
 const OVERRIDES: &str = "/apis/driftless.dev/v1/namespaces/acme/overrides";
 
-/// Stores 1 to 6 have a profile, and store 6 an exception. Store 1 is in Belgium.
+/// Creates stores 1 to 6 with a profile, and an override for store 6. Store 1 is in Belgium.
 async fn stores() -> Rig {
     let rig = Rig::hub();
     rig.create("profiles", &store_base()).await;
@@ -57,7 +57,7 @@ async fn a_change_is_known_by_its_sites_and_paths_before_it_is_made() {
     assert_eq!((&path["sites"], &path["before"], &path["after"]), (&json!(5), &json!(2), &json!(3)));
     assert_eq!(sum["masked"]["listed"][0]["override"], "store-6.tills");
 
-    // Taken together, an exception may undo a profile's change.
+    // In the same request, an override may cancel out a profile's change.
     let belgium = exception("belgium", Some(json!({"matchLabels": {"country": "be"}})), 2);
     let sum = impact(&rig, json!({"apply": [profile(json!(3)), belgium]})).await;
     assert_eq!(sum["changed"], 4);
@@ -189,7 +189,7 @@ async fn resources_of_a_newer_version_do_not_block_a_preview() {
     assert_eq!(rig.post("/v1/impact", &json!({"apply": [would_be]})).await.reason(), "Invalid");
 }
 
-/// Returns an event of another run of the authority, with a field of a later version.
+/// Returns an event from another writer epoch of the authority, with a field of a later release.
 fn newer(held: &Held) -> Vec<u8> {
     let profile = Document::new(Kind::Profile, "acme", "store-base").unwrap();
     let state = held.state(&profile).unwrap().unwrap();

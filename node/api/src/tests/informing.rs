@@ -1,4 +1,4 @@
-//! Tests of what informers rely on: a list, and a watch from its version, hold what the next list shows.
+//! Tests of the informer invariant: a list plus a watch from its version equals the next list.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::*;
 
 const SITES: &str = "/apis/driftless.dev/v1/namespaces/acme/sites";
 
-/// A client that holds the selected sites, as client-go does.
+/// Client-side cache of the selected sites, maintained as client-go's informers do.
 struct Informer {
     query: &'static str,
     version: String,
@@ -31,7 +31,7 @@ impl Informer {
         rig.send(Request::get(path).body(Body::empty()).unwrap()).await.into_body()
     }
 
-    /// Takes the events that a new watch sends at once, and returns their number.
+    /// Applies the events that a new watch sends immediately, and returns their number.
     async fn watch(&mut self, rig: &Rig) -> usize {
         let mut body = self.open(rig).await;
         let mut events = 0;
@@ -136,7 +136,7 @@ async fn an_idle_fleet_sends_no_events_and_a_site_that_leaves_sends_some() {
         hears(&rig, name, connected(NOON_MS));
         rig.create("sites", &site(name, "nl")).await;
     }
-    // A read of one site always looks at its presence.
+    // Reading one site always refreshes its presence.
     let look = async || {
         for name in names {
             assert_eq!(rig.get(&format!("{SITES}/{name}")).await.status, StatusCode::OK);
@@ -286,7 +286,7 @@ async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
     let cells = bare().await;
     let feed = rig.api.feed(crate::kubernetes::kinds::Subject::Documents(Kind::Site));
     assert_eq!(feed.changes().objects(None).count(), 0);
-    // A watch goes on from such a list, unless an object has left it since.
+    // A watch can resume from such a list, unless an object has been deleted since.
     let [mut following, stopped] =
         [Informer::list(&rig, queries[1]).await, Informer::list(&rig, queries[1]).await];
     let first = async |informer: &Informer| {

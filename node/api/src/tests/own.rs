@@ -131,7 +131,7 @@ async fn a_reader_of_one_namespace_compares_only_its_digests() {
     let scopes = rig.get("/v1/digest").await.json()["scopes"].clone();
     assert_eq!(scopes.as_object().unwrap().keys().collect::<Vec<_>>(), ["profiles/acme"]);
     assert_eq!(rig.get("/v1/status").await.status, StatusCode::FORBIDDEN);
-    // At a site, `verify` asks the hub whether it is in touch with others.
+    // At a site, `verify` asks the hub whether it is connected to the other hubs.
     rig.caller = Some(Caller { site: Some(("acme".into(), "store-17".into())), ..guest });
     assert_eq!(rig.get("/v1/status").await.status, StatusCode::OK);
 }

@@ -7,7 +7,8 @@ use super::*;
 const HOUR_MS: u64 = 3_600_000;
 const SITES: &str = "/apis/driftless.dev/v1/namespaces/acme/sites";
 
-/// From 14:00 on, store-17's configuration changes each hour: 2 replicas, an exception with 5, no exception.
+/// Creates a history in which store-17's configuration changes hourly from 14:00: 2 replicas, an override with 5, then
+/// no override.
 async fn three_hours() -> Rig {
     let rig = Rig::hub();
     rig.create("sites", &site("store-17", "nl")).await;

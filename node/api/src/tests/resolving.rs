@@ -274,7 +274,7 @@ async fn counting_sites_costs_what_changed() {
     report(&rig, "store-17", json!({"active": {"configHash": "77"}})).await;
     let second = every_site(&rig.api, "acme").await.unwrap();
     assert_eq!(same(&first, &second), [true, false, true], "one site reported");
-    // An exception of one site causes the resolution of that site only.
+    // A site override re-resolves only that site.
     let exception = json!({
         "metadata": {"name": "store-18.tills"},
         "spec": {"values": {"pos": {"replicas": 4}}, "reason": "INC-42", "owner": "retail", "permanent": true},
@@ -341,7 +341,7 @@ async fn a_profile_says_what_became_of_the_sites_that_it_applies_to() {
     assert_eq!(condition(&some, "Failed")["message"], "1 site: store-1: HookFailed exit code 7");
     assert_eq!(condition(&some, "Applied")["reason"], "SitesFailed");
 
-    // Another profile has equal priority, and an exception is older than the enforcement.
+    // Another profile has equal priority, and an override predates the enforcement.
     let mut other = store_base();
     (other["metadata"]["name"], other["spec"]["values"]) =
         (json!("store-nl"), json!({"pos": {"replicas": 3}}));

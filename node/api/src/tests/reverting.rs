@@ -1,4 +1,4 @@
-//! Tests of `revert`, which takes back one event by another.
+//! Tests of `revert`, which undoes an event by writing a compensating one.
 
 mod batches;
 mod large_writes;

@@ -1,4 +1,4 @@
-//! Tests of requests while others write between the turns of the replica's owner.
+//! Tests of requests during which other writes interleave between reads of the replica.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,17 +9,17 @@ use super::*;
 const STORE_BASE: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles/store-base";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// A node at which another author changes a profile after each read.
+/// Backend at which another author changes a profile after each read.
 struct Busy {
     bench: Arc<Bench>,
-    /// Number of changes to come.
+    /// Number of interleaved changes still to make.
     changes: AtomicU64,
     reads: AtomicU64,
     writes: AtomicU64,
 }
 
 impl Busy {
-    /// Sets `pos.replicas` to a number of which the author's name tells.
+    /// Sets `pos.replicas` to a number that also appears in the author's name.
     fn change(&self) {
         let left = self.changes.load(Ordering::Relaxed);
         if left == 0 {
@@ -135,7 +135,7 @@ async fn a_change_takes_one_turn_of_the_owner_and_its_answer_few() {
         let answer = rig.say(method, STORE_BASE, media_type, &body).await;
         assert_eq!(answer.status, StatusCode::OK, "{}", answer.text);
         assert_eq!(busy.writes.load(Ordering::Relaxed), 1);
-        // The node reads the document, what its status depends on, and once a second presence.
+        // The node reads the document, the inputs of its status, and presence once a second.
         assert!(busy.reads.load(Ordering::Relaxed) <= 3);
     }
 }

@@ -16,7 +16,7 @@ const STEPS: u64 = 10;
 /// Values by path, without empty maps.
 type Leaves = BTreeMap<String, Value>;
 
-/// One person changes the profile, deletes it, and reverts any earlier change.
+/// One user changes the profile, deletes it, and reverts arbitrary earlier changes.
 #[tokio::test]
 async fn a_revert_takes_back_what_still_stands_of_a_change_and_nothing_else() {
     for seed in seeds(60) {
@@ -134,7 +134,7 @@ async fn a_list_of_conflicts_goes_on_where_it_ended() {
     assert_eq!(listed("?continue=7").await, (400, String::new()));
 }
 
-/// A change that was made.
+/// One change in a random history.
 struct Step {
     event: String,
     before: Option<Leaves>,

@@ -106,7 +106,7 @@ async fn leaving_a_selection_looks_like_deletion() {
     relabel(&rig, "store-1", "gold").await;
     assert_eq!(watching.kind_and_name().await, event("ADDED", "store-1"));
     relabel(&rig, "store-1", "silver").await;
-    // As in Kubernetes, the client gets what it has selected last.
+    // As in Kubernetes, the event carries the last state that matched the selector.
     let left = watching.next().await.unwrap();
     assert_eq!(
         (left["type"].clone(), left["object"]["metadata"]["labels"]["tier"].clone()),
@@ -124,7 +124,7 @@ async fn initial_events_end_with_a_bookmark() {
     let bookmark = watching.next().await.unwrap();
     assert_eq!(bookmark["type"], "BOOKMARK");
     assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
-    // A client that wants no first events begins at the present.
+    // With `sendInitialEvents=false`, the watch starts at the current version.
     let query = "sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
     let mut watching = Watching::on(&rig, query).await;
     rig.create("sites", &site("store-2", "nl")).await;
@@ -220,7 +220,7 @@ async fn a_profile_that_changes_shows_in_the_sites_that_it_matches() {
     assert_eq!(seen["object"]["status"]["profiles"], json!(["store-base"]));
 }
 
-/// Writes a profile as a peer would, so that no feed hears of it.
+/// Writes a profile directly to the replica, as replication would, without updating any feed.
 async fn arrives(rig: &Rig, name: &str, value: u64) {
     let spec = json!({"priority": 1, "selector": {"matchAll": true}, "values": {"a": value}});
     holds(rig, Kind::Profile, name, json!({"spec": spec})).await;

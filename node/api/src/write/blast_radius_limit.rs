@@ -1,10 +1,10 @@
-//! Refuses a write that would change the configuration of more sites than its limits allow.
+//! Enforces the blast radius limit: rejects a write that would change the configuration of too many sites.
 //!
-//! It also refuses an override of many sites that writes to an enforced path at any of them.
+//! It also rejects a selector override that writes to an enforced path at any of its sites.
 //!
-//! The node computes both outside the owner's thread, which serves others meanwhile. It writes the plan only if
-//! the document and all objects of the namespace are as they were. Otherwise it plans again. It does not check
-//! sites again that were created, relabelled, or reported other claims in that moment.
+//! Both checks run off the writer thread, with optimistic concurrency: the plan is written only if the document and all
+//! objects of the namespace are unchanged, and is otherwise made again. Sites that are created, relabelled or report
+//! other claims in the meantime are not rechecked.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -22,7 +22,7 @@ use crate::http::status_error::StatusError;
 use crate::resolution::impact::{Comparison, concerns_many};
 use crate::threads::blocking;
 
-/// Maximum number of plans for one request while others write.
+/// Maximum number of planning attempts per request under concurrent writes.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Writes, unless more sites would change than the client or the namespace allows.
@@ -86,7 +86,8 @@ pub(crate) async fn write_within(
     ))
 }
 
-/// Writes in one turn of the owner, unless the change could exceed the namespace's limit.
+/// Writes in a single command on the writer thread, or returns the request unwritten if it could exceed the namespace's
+/// limit.
 async fn write_unless_limited(
     api: &Api,
     request: WriteRequest,
@@ -105,13 +106,15 @@ async fn write_unless_limited(
     written.await?
 }
 
-/// Writes without resolving a site, if the kept number of the document's users is within the limits.
+/// Fast path that writes without resolving any site if the cached number of sites using the document is within the
+/// limits. Returns `None` otherwise.
 async fn write_for_few(
     api: &Api,
     request: WriteRequest,
     asked: Option<MaxSites>,
 ) -> Result<Option<WriteOutcome>, StatusError> {
-    // A client with a limit of its own is also warned of sites that would fail.
+    // A client that sets its own limit also expects warnings about sites that would fail, which requires resolving
+    // them.
     let users = users(api, &request.document).await?.filter(|users| asked.is_none() || users.sites == 0);
     let Some(users) = users else { return Ok(None) };
     let own = api.clone();
@@ -140,7 +143,7 @@ fn can_exceed(max_sites: MaxSites, document: &Document) -> bool {
     }
 }
 
-/// A plan, and what the node needs to tell its effect on sites.
+/// A planned write, with the inputs for computing its effect on sites.
 struct Collected {
     plan: Plan,
     /// Warnings about the resource itself.
@@ -150,7 +153,7 @@ struct Collected {
 }
 
 impl Collected {
-    /// Plans a write and collects the inputs of the comparison, in one turn of the owner.
+    /// Plans a write and collects the inputs of the comparison, in a single read of the replica.
     fn of(
         api: &Api,
         held: &Held,

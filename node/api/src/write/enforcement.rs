@@ -1,10 +1,10 @@
-//! Enforcement: refuses an override that resolution would deny.
+//! Rejects overrides that resolution would deny.
 //!
-//! Such an override writes to a path that a profile enforces. Or it is a local one, and its site does not
-//! open the path to local overrides.
+//! That is an override that writes to a path that a profile enforces, or a local override of a path that its site does
+//! not allow.
 //!
-//! A partitioned edge also refuses, because it holds all the facts. Resolution denies overrides that still
-//! arrive by sync, path by path.
+//! A partitioned edge can reject them too, because it stores all the necessary documents. Overrides that arrive by
+//! replication anyway are denied during resolution, path by path.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,13 +25,13 @@ use crate::http::status_error::{Cause, StatusError, named};
 /// Maximum number of fields that an error lists.
 const CAUSES_MAX: usize = 20;
 
-/// Returns whether a write needs a check at many sites, which runs outside the owner's thread.
+/// Returns whether a write is a selector override, which must be checked at many sites, off the writer thread.
 pub(crate) fn concern_many(request: &WriteRequest) -> bool {
     let document = &request.document;
     document.kind() == Kind::Override && document.owner().is_none() && !matches!(request.wish, Wish::Delete)
 }
 
-/// Checks an override of many sites at each that it could apply to. Costs nothing if no profile enforces
+/// Checks a selector override at every site that it could apply to. Returns immediately if no profile enforces
 /// anything.
 pub(crate) fn check_at_all(
     api: &Api,
@@ -136,7 +136,7 @@ fn unknown_site(site: &Document) -> Cause {
     Cause { field: "spec".to_owned(), message }
 }
 
-/// Returns the paths that a site opens to local overrides, and the author of that setting.
+/// Describes the paths that a site allows local overrides to change, and who set that.
 fn what_is_allowed(site: &SiteFacts, state: &DocumentState) -> String {
     let name = site.document.name();
     let local = &site.resource["spec"]["localOverride"];
@@ -154,7 +154,8 @@ fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) 
     let Some(lifetime_ms) = parse_duration(lifetime) else {
         let (name, writer) = (site.document.name(), writer(state, "maxTTL"));
         let message = format!(
-            "site/{name} limits a local override to {lifetime:?}, which is no duration (spec.localOverride.maxTTL{writer}); an operator has to mend that first"
+            "site/{name} limits a local override to {lifetime:?}, which is not a duration \
+             (spec.localOverride.maxTTL{writer}); an operator has to fix that first"
         );
         return Some(Cause { field: "spec".to_owned(), message });
     };
@@ -173,7 +174,7 @@ fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) 
     })
 }
 
-/// Returns the author of a field in a site's `localOverride`, as the end of a sentence.
+/// Returns a message suffix that says who set a field of a site's `localOverride`, and when.
 fn writer(state: &DocumentState, field: &str) -> String {
     let written = register(state, &format!("/spec/localOverride/{field}"));
     let written = written.and_then(|value| Some((value.stamp.id, state.origin(&value.stamp.id)?)));

@@ -1,11 +1,9 @@
-//! JSON Patch (RFC 6902) on a resource. The replica itself applies merge patches.
+//! JSON Patch (RFC 6902) with resource limits. Merge patches are applied by the replica itself.
 //!
-//! The functions are pure. The code that writes the result decides which parts of a resource a client may
-//! change.
+//! The functions are pure. The code that writes the result decides which parts of a resource a client may change.
 //!
-//! The crate `json-patch` applies the same operations without limits. It clones a copied value of any size, and
-//! nests moved values to any depth. It also names no reason why a path does not fit, as clients read it here. So
-//! this module applies the operations itself.
+//! The `json-patch` crate is not used because it has no limits: it clones copied values of any size and nests moved
+//! values to any depth. It also does not say why a path is invalid, which clients need.
 
 use driftless_core::json::canonical::same_value;
 use driftless_core::json::pointer::unescape;
@@ -26,7 +24,7 @@ pub(crate) enum PatchError {
     /// The document is not a valid JSON Patch.
     #[error("not a JSON patch: {0}")]
     Malformed(String),
-    /// An operation does not fit the resource.
+    /// An operation cannot be applied to the resource.
     #[error("operation {index} ({operation} {path}): {why}")]
     Operation {
         /// Index of the operation, from 0.

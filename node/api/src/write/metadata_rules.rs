@@ -15,12 +15,12 @@ use super::site_limits::MaxSites;
 use crate::http::status_error::{Cause, StatusError, named};
 use crate::metadata::is_reserved;
 
-/// Maximum size of all annotations, keys and texts together, in bytes.
+/// Maximum total size of all annotation keys and values, in bytes.
 const ANNOTATION_BYTES_MAX: usize = 256 * 1024;
 /// Metadata that is absent if it is empty.
 const ABSENT_IF_EMPTY: [&str; 4] = ["annotations", "finalizers", "ownerReferences", "generateName"];
 
-/// Removes metadata that means nothing: null, and empty lists and maps.
+/// Removes metadata fields that are null, and those that count as absent when empty.
 pub(super) fn normalized(mut resource: Value) -> Value {
     if let Some(metadata) = resource.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.retain(|field, value| {
@@ -37,7 +37,7 @@ pub(super) fn normalized(mut resource: Value) -> Value {
     resource
 }
 
-/// Checks the metadata of a resource that is to replace `live`. Both have the form that clients see.
+/// Validates the metadata of a resource that will replace `live`. Both are in the form that clients see.
 pub(super) fn check(document: &Document, live: Option<&Value>, resource: &Value) -> Result<(), StatusError> {
     let _step = tracing::trace_span!("check").entered();
     let metadata = &resource["metadata"];
@@ -53,7 +53,7 @@ pub(super) fn check(document: &Document, live: Option<&Value>, resource: &Value)
     if found.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(document), found)) }
 }
 
-/// Checks changed labels and annotations that nodes act on.
+/// Validates changed labels and annotations that configure node behaviour.
 fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = Cause> {
     [WINDOW, FETCH_WINDOW, TIME_ZONE, MODES, ADOPT, RECREATE, DELETE_CLAIMS, LIMIT, PERMIT, ADDRESSES]
         .into_iter()
@@ -65,7 +65,7 @@ fn of_settings(live: Option<&Value>, resource: &Value) -> impl Iterator<Item = C
                 TIME_ZONE => Windows::new("always", Some(text)).err(),
                 MODES => Rules::parse(text).err(),
                 LIMIT => MaxSites::read(text).err(),
-                PERMIT => text.parse::<usize>().err().map(|_| format!("{text:?} is no number of sites")),
+                PERMIT => text.parse::<usize>().err().map(|_| format!("{text:?} is not a number of sites")),
                 ADDRESSES => site_addresses::parse(resource).err(),
                 _ => check_permit(text).err(),
             };
@@ -77,7 +77,8 @@ fn cause(field: &str, message: impl Into<String>) -> Cause {
     Cause { field: field.to_owned(), message: message.into() }
 }
 
-/// Checks new annotations. Older ones may break a rule that did not hold yet.
+/// Validates newly added annotation keys, and the total size. Existing keys are exempt, because they may predate a
+/// rule.
 fn of_annotations(before: &Value, after: &Value) -> Vec<Cause> {
     let none = Map::new();
     let after = after.as_object().unwrap_or(&none);
@@ -98,7 +99,7 @@ fn of_annotations(before: &Value, after: &Value) -> Vec<Cause> {
     found
 }
 
-/// Checks that a resource that is marked as deleted gets no further finalizer.
+/// Rejects new finalizers on a resource that is being deleted.
 fn of_finalizers(before: &Value, after: &Value) -> Option<Cause> {
     let known = before["finalizers"].as_array();
     let new = after["finalizers"].as_array().into_iter().flatten();

@@ -1,6 +1,6 @@
-//! The next state of a resource: merges a request into the resource that clients see.
+//! Computes the next state of a resource by applying a request to the form that clients see.
 //!
-//! The node then works out which manager owns which field, and converts the result to the stored form.
+//! It then updates field ownership, and converts the result to the stored form.
 
 use driftless_core::replica::{PlannedResource, View, merge_patch};
 use driftless_core::schema;
@@ -17,16 +17,16 @@ use crate::kubernetes::resource_version;
 use crate::metadata;
 use crate::ownership::{Applied, Ownership};
 
-/// What a request leads to.
+/// State of a document after a planned write.
 #[derive(Debug, Clone)]
 pub(super) enum Next {
     /// The document becomes this resource.
     Resource(Box<PlannedResource>),
-    /// The document is deleted. This is the last state of it, as it would be stored.
+    /// The document is deleted. Contains its last state, in stored form.
     Gone(Value),
 }
 
-/// Works out what a request leads to, with warnings about the request.
+/// Computes the state that a request leads to, and warnings about the request.
 pub(super) fn next(
     api: &Api,
     held: &Held,
@@ -37,7 +37,7 @@ pub(super) fn next(
     let now = rfc3339(request.time_ms / 1_000 * 1_000);
     let (mut live, known) = before.map(|view| metadata::shown_apart(&view.resource)).unzip();
     let known = known.unwrap_or_default();
-    // Most requests do not look at the managers, whose JSON is as large as the resource.
+    // Render `managedFields` only for requests that can refer to it, because it is as large as the resource.
     let sees_managers = match &request.wish {
         Wish::Merge(patch) => patch.pointer("/metadata/managedFields").is_some(),
         Wish::JsonPatch(_) => true,
@@ -108,7 +108,7 @@ pub(super) fn next(
     Ok((Next::Resource(Box::new(planned)), warnings))
 }
 
-/// Deletes a resource, or marks it as deleted while finalizers hold it.
+/// Plans a deletion, or sets `deletionTimestamp` if finalizers block it.
 fn deleted(before: &View, live: &Value, owners: &Ownership, now: &str) -> Result<Next, StatusError> {
     let metadata = &live["metadata"];
     if !metadata["finalizers"].is_array() {
@@ -123,7 +123,7 @@ fn deleted(before: &View, live: &Value, owners: &Ownership, now: &str) -> Result
     planned.map(|planned| Next::Resource(Box::new(planned))).map_err(|error| refusal(&before.document, error))
 }
 
-/// Applies a configuration, and returns the resource.
+/// Performs a server-side apply, and returns the resulting resource.
 fn applied(
     request: &WriteRequest,
     live: Option<(&View, &Value)>,
@@ -150,7 +150,8 @@ fn applied(
     owners.apply(live, applied).map_err(|conflicts| StatusError::apply_conflict(&conflicts))
 }
 
-/// Applies a JSON Patch. It sees the version that the client named, if that is the present one.
+/// Applies a JSON Patch. If the patch mentions a `resourceVersion` that is still current, the patched resource shows
+/// that version, so that a `test` on it passes.
 fn patched(api: &Api, before: &View, live: &Value, patch: &Value) -> Result<Value, StatusError> {
     const VERSION: &str = "/metadata/resourceVersion";
     let named_versions =
@@ -169,7 +170,7 @@ fn patched(api: &Api, before: &View, live: &Value, patch: &Value) -> Result<Valu
     })
 }
 
-/// Checks that a client means the present state, if its resource says which one it read.
+/// Enforces the `uid` and `resourceVersion` preconditions in a submitted resource.
 fn check_identity(api: &Api, before: &View, live: &Value, resource: &Value) -> Result<(), StatusError> {
     let text = |field: &str| resource["metadata"][field].as_str().unwrap_or_default();
     let conflict = || StatusError::conflict(named(&before.document));
@@ -179,7 +180,7 @@ fn check_identity(api: &Api, before: &View, live: &Value, resource: &Value) -> R
     match api.position_read(&before.document, text("resourceVersion")) {
         Ok(version) if version.is_none_or(|version| version == before.version) => Ok(()),
         Ok(_) => Err(conflict()),
-        // Versions of other nodes cannot be compared, but the content that the client read can.
+        // A version from another node cannot be compared, but the content hash in `selfLink` can.
         Err(error) if error.reason() == "Expired" => match text("selfLink").rsplit_once('#') {
             Some((_, content)) if content == resource_version::content(&before.resource) => Ok(()),
             _ => Err(conflict()),
@@ -188,7 +189,7 @@ fn check_identity(api: &Api, before: &View, live: &Value, resource: &Value) -> R
     }
 }
 
-/// Returns the owners of fields that a client sent, if it did. A client may also forget all of them.
+/// Parses the `managedFields` that a client sent, if any. `[]` or `[{}]` clears all ownership.
 fn sent_owners(sent: Option<&Value>) -> Option<Ownership> {
     let sent = sent.filter(|sent| !sent.is_null())?;
     if *sent == json!([]) || *sent == json!([{}]) {
@@ -197,7 +198,8 @@ fn sent_owners(sent: Option<&Value>) -> Option<Ownership> {
     Ownership::from_json(sent).filter(|owners| *owners != Ownership::default())
 }
 
-/// Treats fields that the kind does not have as the client asked. Returns warnings about them.
+/// Handles fields that are not in the kind's schema as the request's `fieldValidation` says, and returns warnings about
+/// them.
 fn without_unknown(
     request: &WriteRequest,
     before: Option<&View>,

@@ -1,7 +1,6 @@
-//! Refuses a write that would bring `spec.objects` or `spec.closed` to a node without the capability
-//! `cluster-objects`.
+//! Rejects a write that would send `spec.objects` or `spec.closed` to a node without the `cluster-objects` capability.
 //!
-//! Such a node stops resolving at a field that it does not know, and then takes no change at all.
+//! Such a node fails to resolve at an unknown field, and then applies no changes at all.
 
 use driftless_core::capability::Capability;
 use driftless_core::name::{Document, Kind};
@@ -18,7 +17,8 @@ use crate::http::status_error::Cause;
 const FIELDS: [&str; 2] = ["objects", "closed"];
 const REMEDY: &str = "upgrade first";
 
-/// Returns why a document may not change from `before` to `after`. It reads sites only if the change reaches others.
+/// Returns why a document may not change from `before` to `after`, if so. It reads sites only if the set of sites that
+/// get the field may change.
 pub(super) fn refusal(
     api: &Api,
     held: &Held,
@@ -65,7 +65,7 @@ fn of_site(api: &Api, held: &Held, document: &Document, after: &Value) -> Result
     }))
 }
 
-/// Returns a field of a spec that release 0.1.0 does not know, and the sites that get it.
+/// Returns the first field of a spec that release 0.1.0 does not know, and the sites that the spec selects.
 fn reach<'a>(kind: Kind, name: &'a str, spec: &'a Value) -> Option<(&'static str, Reach<'a>)> {
     let field = FIELDS.into_iter().find(|field| spec.get(field).is_some())?;
     match kind {

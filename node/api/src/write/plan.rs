@@ -1,7 +1,7 @@
-//! Plans: a client's request as one valid change of a document.
+//! Write plans: a client's request turned into one validated change of a document.
 //!
-//! The node merges, validates and limits a request once, and stages nothing. The plan can then be written, as
-//! long as what it was planned on has not changed.
+//! Planning merges and validates the request once and stages nothing. The plan can then be written, provided that the
+//! state it was based on has not changed.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ use super::{
 use crate::Api;
 use crate::http::status_error::{Cause, StatusError, named};
 
-/// A valid change of one document.
+/// Validated change of one document that has not been staged yet.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     document: Document,
@@ -98,7 +98,8 @@ impl Plan {
         }
     }
 
-    /// Returns the limits with the number in the resource's annotation. The reason records a number that can pass one.
+    /// Adds the permit in the resource's annotation to `limits`, and records any permit that overrides a namespace
+    /// limit in the write's reason.
     pub(crate) fn under(&mut self, limits: Limits) -> Limits {
         let annotated = self.resource().or(self.before.as_ref().map(|view| &*view.resource));
         let limits = annotated.map_or(limits, |resource| limits.permitted_by(resource));
@@ -120,7 +121,7 @@ impl Plan {
             && (self.document.kind() != Kind::Profile || self.resource().is_none_or(is_same))
     }
 
-    /// Stages the change, in the turn of the owner that planned it. A dry run stages nothing.
+    /// Stages the change, in the same writer-thread command that planned it. A dry run stages nothing.
     pub(crate) fn write(self, api: &Api, held: &mut Held) -> Result<WriteOutcome, StatusError> {
         if self.is_dry_run {
             return Ok(self.preview());
@@ -142,7 +143,8 @@ impl Plan {
         };
         let written = held.write_in(self.batch, write).map_err(|error| refusal(&self.document, error))?;
         if self.document.kind() == Kind::Rollout {
-            // One commit holds both, so a client that has its answer knows that the rollout has stopped.
+            // Update the rollout's subject in the same commit, so that a client that gets its response knows that the
+            // rollout has stopped.
             let mut writer =
                 Writer { replica: held, hub: &api.local().node, by: &self.by, now_ms: self.time_ms };
             writer.follow(&self.document).map_err(|error| {
@@ -155,7 +157,7 @@ impl Plan {
         Ok(WriteOutcome { view, created, deleted, warnings: vec![] })
     }
 
-    /// Stages the change in a later turn of the owner. Returns `None` if the document has changed since.
+    /// Stages the change in a later writer-thread command. Returns `None` if the document has changed since planning.
     pub(crate) fn write_later(self, api: &Api, held: &mut Held) -> Result<Option<WriteOutcome>, StatusError> {
         check_may_write(held)?;
         let now = held.get(&self.document).map_err(StatusError::internal)?;
@@ -168,7 +170,7 @@ impl Plan {
         self.write(api, held).map(Some)
     }
 
-    /// Returns the outcome of a dry run: the resource with the metadata that exists so far.
+    /// Returns the outcome of a dry run: the planned resource, with the server-managed metadata known so far.
     pub(crate) fn preview(&self) -> WriteOutcome {
         let before = self.before.as_ref().map(|view| &*view.resource);
         let resource = match &self.after {
@@ -206,7 +208,7 @@ impl Plan {
         WriteOutcome { view, created: self.before.is_none(), deleted, warnings: vec![] }
     }
 
-    /// Refuses changes of a release's immutable fields, and a new release that gives a known tag to another image or
+    /// Rejects changes to a release's immutable fields, and a new release that points a known tag at another image or
     /// replaces the target of a running rollout.
     fn check_release(&self, held: &Held) -> Result<(), StatusError> {
         let (Kind::Release, Some(after)) = (self.document.kind(), self.resource()) else { return Ok(()) };
@@ -228,7 +230,7 @@ impl Plan {
         if causes.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(&self.document), causes)) }
     }
 
-    /// Refuses a quota that is no size, or that some hub could neither store nor enforce.
+    /// Rejects a quota whose limit is not a valid size, or that some hub is too old to store and enforce.
     fn check_quota(&self, held: &Held) -> Result<(), StatusError> {
         let Some(quota) = self.resource().filter(|_| self.document.kind() == Kind::ContentQuota) else {
             return Ok(());
@@ -281,7 +283,8 @@ fn check_preconditions(request: &WriteRequest, current: Option<&View>) -> Result
     if other_uid || other_version { Err(StatusError::conflict(named)) } else { Ok(()) }
 }
 
-/// Returns changes of a release's immutable fields. None of the others changes what a site runs.
+/// Returns an error cause for each changed immutable field of a release. The mutable fields do not affect what a site
+/// runs.
 fn changed_for_ever(current: &Value, candidate: &Value) -> Vec<Cause> {
     let empty = serde_json::Map::new();
     let before = current["spec"].as_object().unwrap_or(&empty);
@@ -305,7 +308,8 @@ fn changed_for_ever(current: &Value, candidate: &Value) -> Vec<Cause> {
         .collect()
 }
 
-/// Returns artifacts without the places of charts in repositories. A chart may move, because its digest fixes it.
+/// Returns the artifacts without their chart repository URLs. A chart's URL may change, because its digest pins the
+/// content.
 fn without_chart_urls(artifacts: &Value) -> Vec<Value> {
     let mut artifacts = artifacts.as_array().cloned().unwrap_or_default();
     for artifact in artifacts.iter_mut().filter(|artifact| artifact["mediaType"] == CHART) {

@@ -1,4 +1,4 @@
-//! The limits on the sites that a change may reach: that of its client, and that of its namespace.
+//! Blast radius limits: the client's and the namespace's limits on how many sites a change may affect.
 
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::held::Held;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::http::status_error::StatusError;
 
-/// Minimum of a percentage, in sites. So a small fleet may be changed as a whole.
+/// Minimum number of sites that a percentage limit allows, so that a small fleet can be changed as a whole.
 const SITES_MIN: usize = 10;
 
 /// Maximum number of sites that a write may change.
@@ -16,7 +16,7 @@ pub(crate) enum MaxSites {
     Count(usize),
     /// A percentage of the sites in the affected namespaces, but at least [`SITES_MIN`].
     Percent(u8),
-    /// The client sets no limit. So many sites pass the limit of the namespace.
+    /// No client limit, but permission to exceed the namespace's limit up to this many sites.
     Permit(usize),
 }
 
@@ -50,7 +50,7 @@ impl MaxSites {
         }
     }
 
-    /// Refuses a change of more sites than a client allows. `first` names some of them.
+    /// Rejects a change of more sites than this client limit allows. `first` lists some of them for the message.
     pub(crate) fn check(self, changed: usize, sites: usize, first: &[String]) -> Result<(), StatusError> {
         let limit = self.of(sites);
         if changed <= limit {
@@ -61,17 +61,17 @@ impl MaxSites {
     }
 }
 
-/// The limits on one change.
+/// Blast radius limits that apply to one change.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Limits {
     pub(crate) asked: Option<MaxSites>,
     pub(crate) of_namespace: Option<MaxSites>,
-    /// The number that passes the namespace's limit.
+    /// Number of sites that is permitted despite a lower namespace limit.
     permit: Option<usize>,
 }
 
 impl Limits {
-    /// Reads the limit of a namespace. One that cannot be read refuses the change.
+    /// Reads a namespace's limit and combines it with the client's. An unparsable limit rejects the change.
     pub(crate) fn of(held: &Held, namespace: &str, asked: Option<MaxSites>) -> Result<Self, StatusError> {
         let of_namespace = stored(held, namespace)?.map_err(|why| {
             StatusError::too_many_sites(format!(
@@ -90,7 +90,8 @@ impl Limits {
         }
     }
 
-    /// Reads the limits on a change of one document. Sites write only about themselves, and operators may mend the limit.
+    /// Reads the limits for a change of one document. Documents that sites write are exempt from the namespace limit,
+    /// and an unparsable limit does not block a write that may fix it.
     pub(crate) fn on(held: &Held, document: &Document, asked: Option<MaxSites>) -> Result<Self, StatusError> {
         let concerns_sites = matches!(
             document.kind(),
@@ -104,17 +105,18 @@ impl Limits {
         }
     }
 
-    /// Adds the number in a resource's annotation.
+    /// Raises the permit to the number in the resource's annotation, if that is higher.
     pub(crate) fn permitted_by(self, resource: &Value) -> Self {
         Self { permit: self.permit.max(site_limit::permit(resource)), ..self }
     }
 
-    /// Returns the words that record the number in the history, if it can pass a limit.
+    /// Returns the suffix that records the permit in the event's reason, if there is both a permit and a namespace
+    /// limit.
     pub(crate) fn record(self) -> Option<String> {
         self.of_namespace.and(self.permit).map(|permit| format!("[max-sites {permit}]"))
     }
 
-    /// Returns how many of so many sites may change; `None` for any number.
+    /// Returns how many sites may change out of a total of `sites`; `None` means unlimited.
     pub(crate) fn allowed(self, sites: usize) -> Option<usize> {
         let of_namespace = self.of_namespace.map(|limit| limit.of(sites).max(self.permit.unwrap_or(0)));
         self.asked.map(|asked| asked.of(sites)).into_iter().chain(of_namespace).min()

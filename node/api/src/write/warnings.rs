@@ -17,12 +17,12 @@ use crate::resolution::impact::{Changed, Effect};
 
 /// Maximum length of a warning, in characters.
 const CHARS_MAX: usize = 1_000;
-/// Conditions of a resource that show a problem.
+/// Condition types that produce a warning when true.
 const BAD: [&str; 3] = ["Ambiguous", "Failed", crate::fleet::masks::MASKED];
 
-/// Warning about a profile or an override without sites, which `ignoreWarning=NothingMatched` turns off.
+/// Warning about a profile or override that selects no site. `ignoreWarning=NothingMatched` suppresses it.
 ///
-/// The `import` of releases before 0.3.0 recognises it by its first five words, so those must not change.
+/// The `import` command of releases before 0.3.0 matches its first five words, so those must not change.
 pub(crate) const NO_SITE: &str =
     "its selector matches no site; `driftless get sites --show-labels` shows their labels";
 
@@ -47,7 +47,8 @@ pub(crate) fn of_sites(changed: &[Changed<'_>]) -> Vec<String> {
     fails.into_iter().chain(none).collect()
 }
 
-/// Returns all warnings about an accepted resource, with its computed status. `of_sites` holds those about sites.
+/// Returns all warnings about an accepted resource, given its computed status. `of_sites` contains the warnings about
+/// affected sites.
 pub(crate) fn of_resource(
     document: &Document,
     resource: &Value,
@@ -55,7 +56,7 @@ pub(crate) fn of_resource(
     of_sites: &[String],
     ignored: Option<WarningCode>,
 ) -> Vec<String> {
-    // A site may write any status, and one of another form has no conditions to warn of.
+    // A site may write any status, so treat a malformed one as having no conditions.
     let status = status.map_or_else(|| Status::deserialize(&resource["status"]), serde_json::from_str);
     let conditions = status.unwrap_or_default().conditions;
     let is_unmatched = resource["spec"]["selector"]["matchAll"] != true
@@ -136,7 +137,7 @@ pub(crate) fn of_provisional(held: &Held, document: &Document) -> Result<Option<
     }))
 }
 
-/// Adds warnings to an answer.
+/// Adds `Warning` headers to a response.
 pub(crate) fn with(mut answer: Response, warnings: &[String]) -> Response {
     for warning in warnings {
         answer.headers_mut().append(header::WARNING, quoted(warning));

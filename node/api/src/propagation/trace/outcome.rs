@@ -1,4 +1,4 @@
-//! The effect of a change at a site that holds it. If the site does not run it, the module finds the reason.
+//! Determines the effect of a change at a site that has stored it, and the reason if the site does not run it.
 
 use driftless_core::event::SCHEMA_VERSION;
 use driftless_core::name::Kind;
@@ -14,14 +14,13 @@ use super::subject::{Fate, Subject, is_configuration};
 use super::verdict::{State, Verdict, Why};
 use crate::fleet::resolved_site::Resolved;
 
-/// The trees of a profile or an override.
+/// JSON pointers of the value trees in a profile or an override.
 const TREES: [&str; 2] = ["/spec/values", "/spec/objects"];
-/// Fields of a profile or an override beside its values. Paths of the configuration do not show their
-/// effects.
+/// Other fields of a profile or an override, whose effects do not map to paths of the configuration.
 const BESIDE_VALUES: [&str; 4] = ["/spec/vars", "/spec/apps", "/spec/enforced", "/spec/closed"];
 
-/// Judges a change that is durable at a site. It uses the site's resolution at this node, and the site's last
-/// report.
+/// Returns the verdict for a change that is durable at a site, based on this node's resolution of the site and the
+/// site's last report.
 pub(crate) fn outcome(subject: &Subject, desired: &NamespaceInputs, site: &Resolved, now_ms: u64) -> Verdict {
     if let Some(why) = subject.void.as_ref().or(without_effect(subject).as_ref()) {
         return Verdict::of(State::Durable, why);
@@ -42,8 +41,8 @@ pub(crate) fn outcome(subject: &Subject, desired: &NamespaceInputs, site: &Resol
     }
 }
 
-/// Returns only whether the site runs its desired configuration. Large fleets use this in place of full
-/// explanations.
+/// Returns a verdict based only on whether the site runs its desired configuration. Large fleets use this instead of a
+/// full explanation.
 pub(crate) fn applied(site: &Resolved) -> Verdict {
     let condition = site.applied();
     let text = |key: &str| condition[key].as_str().unwrap_or_default().to_owned();
@@ -104,7 +103,7 @@ fn not_applying(subject: &Subject, site: &Resolved, inputs: &Inputs<'_>) -> Opti
     }
 }
 
-/// Returns the rollout that has not brought a change to the site.
+/// Returns the reason if a rollout has not yet admitted the site to the change, or has been undone.
 fn not_admitted(
     subject: &Subject,
     desired: &NamespaceInputs,
@@ -153,7 +152,7 @@ fn denied(subject: &Subject, denied: &[Denied]) -> Option<Why> {
     })
 }
 
-/// Returns the pointer of a write within the values or the objects.
+/// Returns a write's JSON pointer relative to `/spec/values` or `/spec/objects`, or `None` if it is in neither.
 fn in_tree(pointer: &str) -> Option<&str> {
     TREES.into_iter().find_map(|tree| pointer.strip_prefix(tree))
 }
@@ -168,7 +167,7 @@ fn unresolved(site: &Resolved) -> Option<Why> {
     (!empty_is_allowed).then(|| Why::new("NoProfile", format!("{message}; the site keeps what it runs")))
 }
 
-/// Returns why no value of the change shows in the site's configuration.
+/// Returns the reason if higher layers mask every value that the change sets.
 fn masked(subject: &Subject, inputs: &Inputs<'_>) -> Option<Why> {
     let (document, Fate::Stands(paths)) = (subject.document(), &subject.fate) else { return None };
     if !matches!(document.kind(), Kind::Profile | Kind::Override)
@@ -186,7 +185,7 @@ fn masked(subject: &Subject, inputs: &Inputs<'_>) -> Option<Why> {
     first
 }
 
-/// Returns the object that wins over another one at a path.
+/// Returns the reason if another object's value takes precedence over this object's at `pointer`.
 fn mask_of(kind: Kind, name: &str, pointer: &str, inputs: &Inputs<'_>) -> Option<Why> {
     let path = Path::from_pointer(pointer).ok()?.to_string();
     let source = match explain(inputs, &path) {
@@ -207,7 +206,7 @@ fn mask_of(kind: Kind, name: &str, pointer: &str, inputs: &Inputs<'_>) -> Option
     Some(Why::new(reason, format!("at {path} the site has what {by} sets, {how}")))
 }
 
-/// Returns the hold that keeps the site from applying its desired configuration.
+/// Returns the reason if a hold prevents the site from applying its desired configuration.
 fn frozen(site: &Resolved, now_ms: u64) -> Option<Why> {
     let hold = site.facts.resource["spec"].get("hold").filter(|hold| hold.is_object())?;
     let until = hold["until"].as_str();

@@ -1,4 +1,4 @@
-//! The change that a trace covers, and its current effect on its document.
+//! Looks up the change that a trace is about, and determines its current effect on its document.
 
 use std::sync::Arc;
 
@@ -20,21 +20,21 @@ use crate::http::status_error::{Named, StatusError, named};
 use crate::threads::blocking;
 use crate::{Api, Caller};
 
-/// Minimum number of characters that name an event by its id.
+/// Minimum length of an event id prefix, in hex digits.
 const PREFIX_CHARS_MIN: usize = 8;
-/// Number of bytes of a log that are searched in one turn.
+/// Number of log bytes searched per read on the writer thread.
 const SEARCH_BYTES: usize = 256 << 10;
 
-/// Name of a change.
+/// Reference to a change, by event id or by document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeName {
-    /// An event, by the start of its id, eight hex digits at least.
+    /// An event, by an id prefix of at least eight hex digits.
     Event(String),
     /// The last effective event of a document.
     Last(Document),
 }
 
-/// A change, and its current effect.
+/// A traced event, with its current effect on its document.
 #[derive(Debug, Clone)]
 pub(crate) struct Subject {
     pub(crate) event: Arc<Event>,
@@ -43,19 +43,19 @@ pub(crate) struct Subject {
     pub(crate) author: String,
     /// Reason why the event has no effect, if it has none.
     pub(crate) void: Option<Why>,
-    /// Schema version that the event needs, if this software cannot execute it.
+    /// Schema version that the event requires, if this release cannot apply it.
     pub(crate) needs_version: Option<u32>,
     pub(crate) fate: Fate,
     /// Current state of the document.
     pub(crate) resource: Option<Arc<Value>>,
 }
 
-/// Current effect of an event's operations.
+/// Whether an event's operations are still in effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// Some operations are still effective: these registers, and whether they were set or removed.
+    /// Some operations are still in effect: their paths, each with `true` if set and `false` if removed.
     Stands(Vec<(String, bool)>),
-    /// No operation is still effective.
+    /// No operation is still in effect, for this reason.
     Gone(Why),
 }
 
@@ -65,7 +65,7 @@ impl Subject {
     }
 }
 
-/// Finds a change. Fails if this node holds nothing of it.
+/// Looks up a change. Fails with 404 if this node has not stored it.
 pub(crate) async fn find(api: &Api, change: &ChangeName) -> Result<Subject, StatusError> {
     let entry = match change {
         ChangeName::Last(document) => last_of(api, document.clone()).await?,
@@ -74,8 +74,8 @@ pub(crate) async fn find(api: &Api, change: &ChangeName) -> Result<Subject, Stat
     api.read(move |held| describe(held, entry)).await?.map_err(StatusError::internal)
 }
 
-/// Finds a change that the caller may read. A refusal reveals nothing about an event that was named by its
-/// id.
+/// Looks up a change and checks that the caller may read it. For an event given by id, the error reveals nothing about
+/// its document.
 pub(crate) async fn find_readable(
     api: &Api,
     caller: &Caller,
@@ -212,7 +212,7 @@ pub(crate) fn void(authority: &Authority, event: &Event) -> Why {
     }
 }
 
-/// Returns which operations of an event the document still shows.
+/// Determines which operations of an event are still in effect in the document's current state.
 fn fate(state: &DocumentState, event: &Event) -> Fate {
     let is_deletion = event.operations().iter().any(|operation| operation.path() == DELETED_PATH);
     let is_over = event.header().incarnation < state.incarnation();

@@ -1,4 +1,4 @@
-//! The state of a change at a node or site, with a short reason and an explanation.
+//! State of a traced change at one hub or site, with a reason code and an explanation.
 
 use driftless_core::name::Scope;
 use driftless_fleet::hub_answers::{HubName, Silence};
@@ -6,7 +6,7 @@ use driftless_format::time::{human_duration, rfc3339};
 use driftless_sync::proto::{Delivery, PeerDelivery, PeerKind, Reason};
 use serde_json::{Value, json};
 
-/// A reason: one word and one sentence.
+/// Machine-readable reason code with a one-sentence explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Why {
     pub(crate) reason: &'static str,
@@ -19,22 +19,22 @@ impl Why {
     }
 }
 
-/// Progress of a change at one node or site.
+/// Propagation state of a change at one hub or site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
     /// No reachable hub knows the state.
     Unknown,
-    /// There is no session, and the peer did not hold the change when the last one ended.
+    /// There is no session, and the peer lacked the change when the last one ended.
     NotConnected,
-    /// The change waits behind others, or until both sides have compared their vectors.
+    /// The change is queued behind others, or until the peers have compared their version vectors.
     Waiting,
     /// The change was sent, but not acknowledged.
     InFlight,
-    /// The peer durably holds the change, but does not run it.
+    /// The peer has stored the change durably, but does not run it.
     Durable,
-    /// The peer holds the change, and the site runs its desired configuration.
+    /// The peer has stored the change, and the site runs its desired configuration.
     Applied,
-    /// The peer does not want the scope.
+    /// The peer does not replicate the change's scope.
     OutsideInterest,
 }
 
@@ -52,7 +52,7 @@ impl State {
     }
 }
 
-/// The trace of one node or site.
+/// Result of a trace for one hub or site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) state: State,
@@ -60,7 +60,7 @@ pub(crate) struct Verdict {
     pub(crate) message: String,
     /// Minimum age of the state in milliseconds, if known.
     pub(crate) ago_ms: Option<u64>,
-    /// Events and bytes that are sent before the change.
+    /// Number of events, and bytes if known, queued ahead of the change.
     pub(crate) behind: Option<(u64, Option<u64>)>,
 }
 
@@ -91,7 +91,7 @@ impl Verdict {
     }
 }
 
-/// Judges the delivery to one peer, as reported by the node that has or had a session with it.
+/// Returns the verdict for one peer from the delivery state that `hub` reports for it.
 pub(crate) fn of_peer(hub: &str, told: &PeerDelivery, scope: &Scope) -> Verdict {
     match &told.delivery {
         Delivery::Durable => {
@@ -143,7 +143,7 @@ pub(crate) fn of_peer(hub: &str, told: &PeerDelivery, scope: &Scope) -> Verdict 
 
 fn outside(peer: &PeerKind, scope: &Scope) -> Verdict {
     if peer.is_hub() {
-        // A hub wants every scope that its release knows.
+        // A hub replicates every scope that its release knows.
         let message =
             format!("this hub's release does not know {scope}; it gets the change after an upgrade");
         Verdict::new(State::OutsideInterest, "OlderRelease", message)
@@ -164,7 +164,7 @@ fn not_for_it(scope: &Scope) -> Verdict {
     Verdict::new(State::OutsideInterest, "NotForThisSite", format!("this site never gets {scope}"))
 }
 
-/// Judges a hub that gives no answer.
+/// Returns the verdict for a hub that did not respond.
 pub(crate) fn of_silence(silence: &Silence) -> Verdict {
     match silence {
         Silence::NotConnected { cut: true, for_ms, .. } => {
@@ -183,10 +183,10 @@ pub(crate) fn of_silence(silence: &Silence) -> Verdict {
     }
 }
 
-/// Combines the reports of all hubs about one site. Returns the verdict, and the hub that reported it.
+/// Combines the reports of all hubs about one site into a verdict, and returns it with the hub that reported it.
 ///
-/// If one hub knows that the change is durable, that counts. Otherwise the report of the hub with a session
-/// counts. If no hub has one, the site may have a session with an unreachable hub.
+/// A report that the change is durable takes precedence, then that of a hub with a session. If no hub has a session and
+/// some hub did not respond, the state is unknown, because the site may be connected there.
 pub(crate) fn of_site(site: &Site<'_>, scope: &Scope) -> (Verdict, Option<HubName>) {
     let rank = |told: &PeerDelivery| {
         (told.delivery == Delivery::Durable, told.connected, std::cmp::Reverse(told.heard_ms))
@@ -211,13 +211,13 @@ pub(crate) fn of_site(site: &Site<'_>, scope: &Scope) -> (Verdict, Option<HubNam
     (verdict, Some(hub.clone()))
 }
 
-/// Reports of hubs about one site.
+/// Inputs for one site's verdict: what the hubs report about it.
 pub(crate) struct Site<'a> {
     /// Namespace and name of the site.
     pub(crate) name: (&'a str, &'a str),
-    /// Reports of hubs about its nodes.
+    /// Each hub's delivery reports about the site's nodes.
     pub(crate) told: &'a [(HubName, PeerDelivery)],
-    /// Hubs that gave no answer, and the reasons.
+    /// Hubs that did not respond, and why.
     pub(crate) silent: &'a [(HubName, Silence)],
     /// State of the change at each other hub.
     pub(crate) hops: &'a [(HubName, Verdict)],
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn the_hub_that_knows_most_of_a_site_speaks_for_it() {
         let waiting = Delivery::Waiting { events: 3, bytes: None };
-        // The site moved: the report of the hub with a session counts, not the older one.
+        // The site failed over: the hub with the session takes precedence over the older report.
         let moved = [told("eu-1", false, 9_000, gone()), told("us-1", true, 10, waiting)];
         let (state, message, by) = judged(&moved, &[]);
         assert_eq!((state, by), (State::Waiting, Some(hub("us-1"))), "{message}");
@@ -300,10 +300,10 @@ mod tests {
         let held =
             [told("eu-1", false, 9_000, Delivery::Durable), told("us-1", true, 10, Delivery::Comparing)];
         assert_eq!(judged(&held, &[(hub("ap-1"), Silence::Late)]).0, State::Durable);
-        // The site left two hubs: the one that heard it last reports the time.
+        // The site has left two hubs: the one that saw it last reports the time.
         let twice = [told("eu-1", false, 9_000, gone()), told("us-1", false, 10, gone())];
         assert_eq!(judged(&twice, &[]).2, Some(hub("us-1")));
-        // The site left, and one hub does not answer: the site may be there.
+        // The site has disconnected, and may be at the hub that does not respond.
         let (state, message, _) = judged(&twice, &[(hub("ap-1"), Silence::Busy)]);
         assert_eq!(state, State::Unknown);
         assert!(message.contains("last connected to us-1") && message.contains("ap-1"), "{message}");

@@ -1,4 +1,4 @@
-//! Sums up the effects of a change on many sites. Counts are exact, and lists are bounded.
+//! Aggregates the effects of a change over many sites. Counts are exact, and lists are truncated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +12,11 @@ use crate::http::request::SITES_NAMED_MAX;
 pub(super) const SITES_LISTED_MAX: usize = 1_000;
 /// Maximum number of listed paths. Paths with the most sites come first.
 pub(super) const PATHS_LISTED_MAX: usize = 500;
-/// Maximum number of listed exceptions. Exceptions with the most sites come first.
+/// Maximum number of listed masking overrides. Those with the most sites come first.
 const MASKING_LISTED_MAX: usize = 200;
-/// Maximum number of listed paths of one exception.
+/// Maximum number of listed paths per masking override.
 const MASKED_PATHS_MAX: usize = 20;
-/// Maximum number of characters of a shown value; a longer one is cut.
+/// Maximum length of a displayed value, in characters. Longer ones are truncated.
 const VALUE_CHARS_MAX: usize = 200;
 
 /// Effect of a change on a site.
@@ -36,7 +36,7 @@ pub(crate) enum Effect {
     Deleted,
 }
 
-/// The sum of all effects.
+/// Aggregated effects of a change on all sites.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     changed: usize,
@@ -47,7 +47,7 @@ pub(super) struct Tally {
     masking: BTreeMap<String, Mask>,
 }
 
-/// Sites at which a path changes in one way.
+/// Aggregate over the sites at which one path is added, changed or removed.
 #[derive(Debug)]
 struct Group {
     sites: usize,
@@ -56,7 +56,7 @@ struct Group {
     varies: bool,
 }
 
-/// Paths that one exception masks.
+/// Changed paths that one override masks.
 #[derive(Debug, Default)]
 struct Mask {
     sites: usize,
@@ -79,8 +79,8 @@ impl Effect {
         }
     }
 
-    /// Returns the effect on a site that exists before and after; `None` if there is none. A site that fails
-    /// for another reason than before keeps its active configuration, so this is no effect.
+    /// Returns the effect on a site that exists both before and after; `None` if there is none. A site that merely
+    /// fails for a different reason keeps its active configuration, so that is no effect.
     pub(super) fn of(impact: &Impact) -> Option<Self> {
         match (&impact.before, &impact.after) {
             (Standing::Failed(_), Standing::Failed(_)) => None,
@@ -139,7 +139,7 @@ impl Tally {
         }
     }
 
-    /// Adds the effects on later sites.
+    /// Merges in the tally of a subsequent chunk of sites.
     pub(super) fn append(&mut self, later: Self) {
         self.changed += later.changed;
         self.offline += later.offline;
@@ -185,7 +185,7 @@ impl Tally {
         }
     }
 
-    /// Returns the answer; `sites` is the total number of sites.
+    /// Renders the impact response. `sites` is the total number of sites.
     pub(super) fn to_json(&self, sites: usize) -> Value {
         let effects: BTreeMap<&str, usize> = Effect::ALL
             .into_iter()
@@ -216,7 +216,7 @@ impl Tally {
     }
 }
 
-/// Returns at most `limit` entries with the most sites, by name where the numbers are equal.
+/// Returns the `limit` entries with the most sites, breaking ties by key.
 fn most<K: Ord, V>(all: &BTreeMap<K, V>, limit: usize, sites: fn(&V) -> usize) -> Vec<(&K, &V)> {
     let mut sorted: Vec<(&K, &V)> = all.iter().collect();
     sorted.sort_by_key(|(_, value)| std::cmp::Reverse(sites(value)));
@@ -258,7 +258,7 @@ impl Mask {
         later.paths.into_iter().for_each(|path| self.list(path));
     }
 
-    /// Lists a path, and keeps the first few by name.
+    /// Adds a path, keeping only the first `MASKED_PATHS_MAX` in lexicographic order.
     fn list(&mut self, path: String) {
         self.paths.insert(path);
         if self.paths.len() > MASKED_PATHS_MAX {

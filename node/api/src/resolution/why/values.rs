@@ -15,14 +15,14 @@ use crate::http::status_error::StatusError;
 use crate::resolution::resolve::{About, about_now, readable_site};
 use crate::{Api, Caller};
 
-/// Values of one answer.
+/// Number of values per response.
 const PAGE: usize = 50;
 
 #[derive(Deserialize)]
 struct Question {
     site: String,
     namespace: Option<String>,
-    /// A part of the path, in any case.
+    /// Case-insensitive substring that paths must contain.
     #[serde(default)]
     search: String,
     #[serde(default)]
@@ -37,7 +37,7 @@ pub(crate) async fn values(
     let question: Question = request::query(&uri)?;
     let site = readable_site(&api, &caller, &question.site, question.namespace.as_deref())?;
     let own = api.clone();
-    // One turn of the owner reads the values and their authors, so that no write comes between.
+    // Read the values and their authors in a single read of the replica, so that no write can interleave.
     api.read(move |held| page(held, &about_now(&own, held, &site)?, &question)).await?.map(Json)
 }
 

@@ -1,4 +1,4 @@
-//! Tests of a node whose disk has lost a document: its record and all history.
+//! Tests of a node whose store has lost a document's record and all history.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -191,7 +191,7 @@ fn condition<'a>(resource: &'a Value, kind: &str) -> &'a str {
     conditions.iter().find(|found| found["type"] == kind).unwrap()["status"].as_str().unwrap()
 }
 
-/// Controls which record a [`Rotting`] store has lost.
+/// Controls which record a [`CorruptingStore`] has lost.
 #[derive(Clone, Default)]
 struct Losses(Arc<Mutex<LossState>>);
 
@@ -206,7 +206,7 @@ enum LossState {
 
 impl Losses {
     async fn lose(&self, rig: &Rig, kind: Kind, name: &str) {
-        // The replica then has the documents only on its disk.
+        // Flush to segments, so that the documents can only be read from the store.
         rig.bench.write(Box::new(|held| while held.settle_some().unwrap() {})).await.unwrap();
         *self.0.lock().unwrap() = LossState::Next;
         let document = Document::new(kind, "acme", name).unwrap();

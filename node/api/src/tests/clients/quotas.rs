@@ -1,4 +1,4 @@
-//! Who may write a `ContentQuota`, and when.
+//! Tests of who may write a `ContentQuota`, and when.
 
 use driftless_core::testing::{author, put};
 use driftless_fleet::hubs::capabilities::Announcement;

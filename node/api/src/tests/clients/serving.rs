@@ -78,7 +78,7 @@ impl Hub {
     }
 }
 
-/// Sends a whole request before it reads, as simple clients do. Returns the answer's head.
+/// Sends a whole request before reading, as simple clients do. Returns the response headers.
 async fn exchange(stream: &mut TlsStream<TcpStream>, head: &str, body_bytes: usize) -> String {
     stream.write_all(head.as_bytes()).await.unwrap();
     let part = vec![b' '; 64 << 10];
@@ -111,7 +111,7 @@ async fn a_client_that_sends_all_its_body_first_reads_the_refusal() {
         let mebibyte = 1 << 20;
         let answer = exchange(&mut stream, &post(mebibyte), mebibyte).await;
         assert!(answer.starts_with(&format!("http/1.1 {status}")) && !answer.contains("close"), "{answer}");
-        // The connection goes on. It ends after a larger body, and the answer says so.
+        // The connection stays open. After a larger body it closes, and the response announces that.
         let answer = exchange(&mut stream, &post(32 * mebibyte), 32 * mebibyte).await;
         assert!(answer.starts_with(&format!("http/1.1 {status}")), "{answer}");
         assert!(answer.contains("connection: close"), "{answer}");

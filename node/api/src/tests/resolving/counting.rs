@@ -1,4 +1,4 @@
-//! Tests of the cache of resolved sites: it equals resolving each site alone, and costs what changed.
+//! Tests that the cache of resolved sites matches uncached resolution, at a cost proportional to the changes.
 
 use driftless_core::testing::random::{Random, seeds};
 use driftless_fleet::inputs::{NamespaceInputs, Pins, SiteFacts};
@@ -123,7 +123,7 @@ async fn change(rig: &Rig, sites: u64, random: &mut Random) {
             let spec = json!({"priority": pick(2), "selector": selector, "values": {"a": pick(2)}});
             holds(rig, Kind::Profile, &profile, json!({"spec": spec})).await;
         }
-        // A map meets a number at some sites, and they fail.
+        // At some sites a map is merged with a number, so they fail to resolve.
         5 => {
             patch(json!({"values": {"a": if pick(3) == 0 { json!({"b": 1}) } else { json!(pick(2)) }}})).await
         }

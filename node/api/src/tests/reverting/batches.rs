@@ -1,4 +1,4 @@
-//! Tests of `revert` with `all`, which takes back the writes of one command.
+//! Tests of `revert` with `all`, which reverts all writes of one command.
 
 use super::*;
 

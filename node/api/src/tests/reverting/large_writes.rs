@@ -1,4 +1,4 @@
-//! A resource of 200 KiB: its events are one change wherever the API lists changes.
+//! Tests that the several events of a 200 KiB write appear as one change throughout the API.
 
 use std::collections::BTreeSet;
 
@@ -49,7 +49,7 @@ async fn a_large_write_is_one_change_in_every_list_and_is_reverted_whole() {
         [&*event].into()
     );
 
-    // Each of its events names the change.
+    // The id of any of its events identifies the change.
     let document = Document::new(Kind::Profile, "acme", "store-base").unwrap();
     let events = rig.api.read(move |held| held.history(&document).unwrap()).await.unwrap();
     let parts: Vec<String> = events
