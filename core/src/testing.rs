@@ -23,14 +23,14 @@ pub use self::encodings::{EncodingTable, EncodingUse};
 pub use self::skip::skipped;
 pub use self::tier::{cases, is_second_tier};
 
-/// Returns the key with this number.
+/// Derives a deterministic signing key from a number.
 pub fn key(number: u16) -> SigningKey {
     let mut seed = [0x5a; 32];
     seed[..2].copy_from_slice(&number.to_be_bytes());
     SigningKey::from_bytes(&seed)
 }
 
-/// Returns the author with this number's key.
+/// Returns the public key of [`key`]`(number)`.
 pub fn author(number: u16) -> Author {
     Author(key(number).verifying_key().to_bytes())
 }
@@ -38,12 +38,12 @@ pub fn author(number: u16) -> Author {
 /// Key number of the authority of the test fleet.
 pub const AUTHORITY: u16 = 0;
 
-/// Returns the test fleet.
+/// Returns the id of the test fleet.
 pub fn fleet() -> FleetId {
     FleetId(author(AUTHORITY).0)
 }
 
-/// Returns the boot with this number.
+/// Derives a deterministic writer epoch from a number.
 pub fn boot(number: u64) -> Boot {
     let mut boot = [0; 16];
     boot[8..].copy_from_slice(&number.to_be_bytes());
@@ -53,14 +53,14 @@ pub fn boot(number: u64) -> Boot {
 /// Opens a replica that writes with a numbered key.
 pub fn open<S: Store>(store: S, key_number: u16, boot_number: u64) -> Replica<S> {
     let config = Config { fleet: fleet(), key: key(key_number), boot: boot(boot_number) };
-    Replica::open(store, config).expect("the rig's stores open")
+    Replica::open(store, config).expect("cannot open the test replica")
 }
 
-/// Opens the replica of a site's node, with a boot that started at this time and can be retired.
+/// Opens the replica of a site's node, with a writer epoch that started at `started_ms` and can be fenced.
 pub fn open_site<S: Store>(store: S, key_number: u16, started_ms: u64) -> Replica<S> {
     let boot = Boot::of_site(started_ms, started_ms.to_be_bytes());
     let config = Config { fleet: fleet(), key: key(key_number), boot };
-    Replica::open(store, config).expect("the rig's stores open")
+    Replica::open(store, config).expect("cannot open the test replica")
 }
 
 /// Returns the authority's replica in memory, with durable enrolments of hubs and sites.
@@ -84,7 +84,7 @@ pub fn enrolled(hubs: &[(&str, u16)], sites: &[(&str, &str, u16)]) -> Replica<Me
 
 /// Stages the write of a resource. Fills in its kind and names.
 pub fn put(replica: &mut Replica, kind: Kind, namespace: &str, name: &str, mut resource: Value) -> Written {
-    let document = Document::new(kind, namespace, name).expect("tests name documents well");
+    let document = Document::new(kind, namespace, name).expect("invalid document name in a test");
     resource["apiVersion"] = json!("driftless.dev/v1");
     resource["kind"] = json!(kind.name());
     resource["metadata"]["name"] = json!(name);
@@ -106,13 +106,12 @@ pub fn trim(replica: &mut Replica, scope: &Scope) {
     }
 }
 
-/// Most rounds of [`carry`]. A new round is necessary while the receiver lacks dependencies.
+/// Maximum number of rounds of [`carry`]. Another round is needed while the receiver lacks dependencies.
 const ROUNDS_MAX: usize = 8;
 
-/// Sends all events that `to` lacks from one committed replica to another, for every scope.
+/// Syncs one way without a network: merges into `to` all committed events of `from` that it lacks, and commits.
 ///
-/// Repeats this while `to` still wants earlier records, as an engine does. The result lists the records that
-/// remain wanted.
+/// Repeats while `to` requests missing dependencies, as an engine does. The result lists the requests that remain open.
 pub fn carry(from: &Replica, to: &mut Replica) -> Merged {
     let mut total = Merged::default();
     for _ in 0..ROUNDS_MAX {

@@ -1,15 +1,15 @@
-//! Bundles: files that people carry, with the events that one node holds and another lacks.
+//! Bundles: signed files with the events that one node stores and another lacks, for air-gapped sync.
 //!
-//! A bundle is the answer of a session without the session. Its maker lists the scopes that it holds, its
-//! version vector of each, and the place from which events follow. Then it writes those events in causal
-//! order and signs the whole file.
+//! A bundle is an offline form of one direction of a session. The exporting node (its *maker*) lists its scopes, its
+//! version vector of each, and the sequence numbers after which events are included. It then writes those events in
+//! causal order and signs the whole file.
 //!
-//! A receiver trusts a bundle no more than a peer. Every event passes
-//! [`driftless_core::replica::Replica::merge`], and a maker may carry only what it may send in a session.
+//! An importer trusts a bundle no more than a peer. Every event passes [`driftless_core::replica::Replica::merge`], and
+//! a maker may include only what it may send in a session.
 //!
-//! The maker's vectors also make each bundle a **receipt**. It tells the receiver what the maker holds, so
-//! the next bundle for that node starts there. A snapshot is a bundle of everything, without a starting
-//! point. It also contains the records of a data directory that are not in the replica.
+//! The maker's version vectors also make each bundle a **receipt**: the importer learns what the maker stores, so its
+//! next bundle for that node can omit it. A snapshot is a bundle of all events. It also contains the records of a data
+//! directory that are not in the replica.
 //!
 //! ```text
 //! file   = "driftless bundle\n" | version u8 | part ...
@@ -26,15 +26,15 @@
 //! A maker that is catching up adds the record `provisional`, whose value is the boundary of its complete state as a
 //! watermark, or empty if that is too large. Older releases ignore it.
 //!
-//! Parts follow the order of their types. A file has one head and one end, and lists each scope once. A check
-//! reveals a flipped bit, and a part that is missing, repeated or from another file. The parts before the
-//! error remain usable. A file without its end is usable too, but it is no receipt.
+//! Parts are ordered by type. A file has one head and one end, and lists each scope once. The running checksum detects
+//! a flipped bit, and a part that is missing, repeated or from another file. The parts before an error remain usable. A
+//! file without its end is usable too, but not as a receipt.
 //!
-//! This module reads no file and no clock. [`Exporter`] returns bytes, [`Parts`] reads them, and [`Importer`]
-//! merges them into a replica. A reader holds at most one part and the vectors of the file's scopes in
-//! memory. Both have limits.
+//! This module reads no file and no clock. [`Exporter`] produces bytes, [`BundleReader`] parses them, and [`Importer`]
+//! merges them into a replica. A reader keeps at most one part and the version vectors of the file's scopes in memory,
+//! both bounded.
 //!
-//! For the reasons behind this format, see `docs/PROTOCOL.md`.
+//! For the rationale of this format, see `docs/PROTOCOL.md`.
 
 mod export;
 mod import;
@@ -57,31 +57,31 @@ pub use import::{ImportError, Imported, Importer, Missing};
 pub use parts::{BundleError, Part, Parts};
 pub use receipt::{Holdings, Receipt, held_by_all, held_by_any};
 
-/// The first bytes of a file.
+/// The magic bytes at the start of a bundle file.
 pub const MAGIC: &[u8; 17] = b"driftless bundle\n";
 /// The version of the format that this software writes and reads.
 pub const VERSION: u8 = 1;
-/// Largest part without its length, in bytes.
+/// Maximum size of a part in bytes, excluding its length prefix.
 pub const PART_BYTES_MAX: usize = 2 << 20;
-/// Most bytes of version vectors in one bundle.
+/// Maximum total size of the version vectors in one bundle, in bytes.
 pub const VECTORS_BYTES_MAX: usize = 64 << 20;
-/// Most certificates of a maker, and the size of the largest, in bytes.
+/// Maximum number of certificates in a bundle's header.
 pub const CERTIFICATES_MAX: usize = 4;
-/// See [`CERTIFICATES_MAX`].
+/// Maximum size of one certificate, in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 8 << 10;
-/// Most records beside the replica, with their longest name and largest value in bytes.
+/// Maximum number of auxiliary records ([`AuxiliaryRecord`]) in a bundle.
 pub const RECORDS_MAX: usize = 32;
-/// See [`RECORDS_MAX`].
+/// Maximum length of an auxiliary record's name, in bytes.
 pub const RECORD_NAME_BYTES_MAX: usize = 64;
-/// See [`RECORDS_MAX`].
+/// Maximum size of an auxiliary record's value, in bytes.
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
-/// Name of the record that lists the maker's provisional events.
+/// Name of the auxiliary record that marks where the exporting node's provisional events begin.
 pub const PROVISIONAL_RECORD: &str = "provisional";
-/// Longest name in a head, in bytes.
+/// Maximum length of a name in the header, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 const CHECK_BYTES: usize = 16;
 const LENGTH_BYTES: usize = 4;
-/// Prefix of the bytes that a maker signs.
+/// Domain separation prefix of the signed bytes.
 const SIGNED: &[u8] = b"driftless bundle v1\0";
 
 const HEAD: u8 = 1;
@@ -90,7 +90,7 @@ const RECORD: u8 = 3;
 const EVENTS: u8 = 4;
 const END: u8 = 5;
 
-/// The purpose of a bundle.
+/// The intended recipient or use of a bundle.
 ///
 /// Other nodes can import it too. They skip the scopes outside their interest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,61 +99,61 @@ pub enum Purpose {
     Hubs,
     /// From a hub to a site.
     Site {
-        /// The namespace.
+        /// The destination site's namespace.
         namespace: String,
-        /// The site.
+        /// The destination site's name.
         site: String,
     },
     /// A backup from which the node can be restored.
     Snapshot,
 }
 
-/// The maker, purpose and origin of a bundle.
+/// The header of a bundle: which node exported it, when, and for whom.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
-    /// The fleet.
+    /// The fleet to which the events belong.
     pub fleet: FleetId,
     /// The purpose of the bundle.
     pub purpose: Purpose,
-    /// The maker's key, which signs the file.
+    /// The exporting node's key, which signs the file.
     pub key: Author,
-    /// The maker, as named in its certificate.
+    /// The exporting node's role and name, as in its certificate.
     pub maker: PeerKind,
-    /// The maker's boot.
+    /// The exporting node's writer epoch.
     pub boot: Boot,
-    /// Time of creation by the maker's clock, in milliseconds since 1970. It is for people.
+    /// Time of export by the exporting node's clock, in milliseconds since 1970. For display only.
     pub made_ms: u64,
-    /// The maker's log position at the time of creation.
+    /// The exporting node's log position at the time of export.
     pub position: u64,
-    /// Certificates that prove the maker's key, in the form that connections use.
+    /// The certificate chain for `key`, in the form that connections use.
     ///
-    /// The reader of the bundle must check them.
+    /// The caller that reads the bundle must verify it.
     pub certificates: Vec<Vec<u8>>,
 }
 
-/// A bundle's description of one scope.
+/// The range of one scope's events that a bundle contains, as two version vectors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outline {
-    /// The scope.
+    /// The scope described.
     pub scope: Scope,
-    /// The maker's version vector of the scope.
+    /// The exporting node's version vector of the scope.
     pub held: Vector,
-    /// The part that the receiver is assumed to hold. The bundle contains the events after it.
+    /// The version vector that the importer is assumed to have. The bundle contains the events after it.
     pub since: Vector,
 }
 
-/// A record of a data directory that is not in the replica.
+/// A named value that a bundle carries besides events, such as a file of the data directory in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Its name.
+    /// The record's name.
     pub name: String,
-    /// Its content.
+    /// The record's content.
     pub value: Vec<u8>,
 }
 
 impl Outline {
-    /// Describes a scope of a replica for a receiver that is assumed to hold `known`. Includes only durable
-    /// events.
+    /// Describes a replica's durable events in a scope, for an importer that is assumed to have the version vector
+    /// `known`.
     pub fn of(replica: &Replica, scope: &Scope, known: &Vector) -> Self {
         let held = replica.vector(scope);
         Self { scope: scope.clone(), since: held.meet(known), held }
@@ -175,7 +175,7 @@ impl Outline {
             match seq {
                 0 => {}
                 seq if seq <= head.seq => {
-                    // For a place before the head, no reader needs the id.
+                    // The event id is needed only for the head of the chain.
                     let id = if seq == head.seq { head.id } else { Default::default() };
                     since.push((chain, driftless_core::event::version_vector::Head { seq, id }));
                 }
@@ -264,7 +264,7 @@ fn check(hasher: &blake3::Hasher) -> [u8; CHECK_BYTES] {
     check
 }
 
-/// Returns the bytes that the maker signs.
+/// Returns the message that the exporting node signs: a domain prefix and the file's hash.
 fn signed(hasher: &blake3::Hasher) -> Vec<u8> {
     [SIGNED, hasher.finalize().as_bytes()].concat()
 }

@@ -1,11 +1,20 @@
-//! Synchronisation of Driftless replicas.
+//! Replication between Driftless replicas: an anti-entropy and push protocol, and its transports.
 //!
-//! - [`proto`] is the protocol, as a state machine without input or output.
-//! - [`sim`] runs a fleet of these machines in virtual time.
+//! A replica (see `driftless-core`) is a set of signed events, partitioned into scopes. Two replicas converge by
+//! exchanging the events that the other lacks. They find those by comparing digests and version vectors per scope; hubs
+//! first find the differing scopes by set reconciliation with a rateless IBLT. After that, each node pushes what it
+//! commits.
+//!
+//! An event is acknowledged or forwarded only once it is durable. Every received event passes the same checks, whether
+//! it comes from a peer or a file, and a peer that violates the protocol loses only its session. This is not a
+//! consensus protocol: there is no leader or quorum, and conflicts are resolved by the replica.
+//!
+//! - [`proto`] is the protocol, as a sans-IO state machine. Its documentation has an example.
+//! - [`sim`] runs a fleet of these state machines deterministically in virtual time.
 //! - [`quic`] carries frames between real nodes.
-//! - [`bundle`] is the file format for nodes without a network. People carry the files.
+//! - [`bundle`] is the file format for syncing air-gapped nodes.
 //!
-//! Only [`quic`] uses a runtime, a network, clocks or random numbers.
+//! Only [`quic`] uses an async runtime, a network, clocks or random numbers.
 
 pub mod bundle;
 pub mod proto;

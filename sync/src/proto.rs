@@ -1,72 +1,73 @@
-//! The protocol: one [`Engine`] per node keeps its replica and those of its peers alike.
+//! The sync protocol: one [`SyncEngine`] per node keeps its replica converged with those of its peers.
 //!
-//! An engine takes [`Input`]s and returns [`Output`]s. It opens no connection and reads no clock. The shell in
-//! [`crate::quic`] and the simulator in [`crate::sim`] run the same engine. The caller owns the engine and the replica,
-//! and keeps to one order:
+//! The engine is a sans-IO state machine that takes [`EngineInput`]s and returns [`Output`]s. It opens no connection
+//! and reads no clock, so its driver (the *shell*) can be [`crate::quic`] or the simulator in [`crate::sim`]. The
+//! caller owns the engine and the replica, and must follow this order:
 //!
-//! 1. It hands over what happened with [`Engine::handle`]. The replica *stages* the events that frames carry.
-//! 2. It commits the replica, with one flush for any number of frames and local writes.
-//! 3. It hands over [`Input::Committed`] before any other input. Only now does the engine acknowledge events and show
-//!    them to other peers. So no peer hears of an event that a crash could take back.
+//! 1. Pass each input to [`SyncEngine::handle`]. The replica *stages* the events that frames carry.
+//! 2. Commit the replica, with one fsync for any number of frames and local writes (group commit).
+//! 3. Pass [`EngineInput::Committed`] before any other input. Only now does the engine acknowledge events and forward
+//!    them, so no peer learns of an event that a crash could undo.
 //!
 //! # A session
-//! Both sides send `Hello`, the dialler first. It carries versions, fleet and interest. For each scope of interest, it
-//! has a number of events and a digest of 16 bytes. What follows depends on the digests:
+//! Both sides send `Hello`, the dialler first. It carries versions, fleet and interest, and for each scope of interest
+//! an event count and a 16-byte digest. What follows depends on the digests:
 //!
-//! - They are equal. Then both hold the same.
-//! - One side has only fallen behind. The other once had that digest, so it knows what is lacking and sends that at
-//!   once.
-//! - Both have news. Then they exchange their *vectors* of the scope. Each sends what the other lacks, in the order of
-//!   its log.
+//! - They are equal, so the scope is in sync.
+//! - One side is strictly behind. The other finds that digest in its own history, so it knows the missing events and
+//!   sends them at once.
+//! - Both have new events. They exchange their *version vectors* of the scope, and each sends what the other lacks, in
+//!   log order.
 //!
-//! Hubs are interested in everything, so they compare one root digest. If it differs, a [rateless lookup table](riblt)
-//! of all scopes tells which ones differ, for about 65 bytes each.
+//! Hubs replicate every scope, so they compare one root digest. If it differs, set reconciliation with a [rateless
+//! IBLT](riblt) finds the differing scopes, for about 65 bytes each.
 //!
-//! From then on the session is live: a node pushes whatever it commits. A hub does not push to hubs what came from
-//! another hub. Hubs announce their heads to each other instead, and fetch what has not come another way. The log is
-//! the queue, and a peer that lags is a cursor in it.
+//! From then on the session is live: a node pushes whatever it commits. A hub does not push to other hubs the events
+//! that it received from a hub. It announces their heads instead, and the others fetch what has not arrived another
+//! way. The log is the send queue, and a lagging peer is a cursor in it.
 //!
-//! A node acknowledges frames of events by their number, once what they carried is durable. That takes a handful of
-//! bytes each. With what was known at the beginning, a sender so knows what its peer holds. A receiver leaves out an
-//! event that lacks what comes before it. It then sends its vector again, and demands that the sender starts the scope
-//! from there. A sender that cannot show the past of its events is at fault. A node also asks in this way for what its
-//! own store lost: see [`Engine::ask_for_missing`].
+//! A node acknowledges event frames by their number, in a few bytes, once their events are durable. Together with the
+//! initial comparison, the sender thus knows what its peer stores. A receiver drops an event whose dependencies are
+//! missing. It then sends its version vector again, and asks the sender to restart the scope from there. A sender that
+//! cannot supply the dependencies of its events violates the protocol. A node uses the same request for events that its
+//! own store lost: see [`SyncEngine::ask_for_missing`].
 //!
-//! Hub events are provisional until the receiver holds a whole state of their source. A flag on the last frame of events
-//! usually says so, and otherwise the receiver requests a watermark: see [`driftless_core::replica::Replica::complete`].
+//! Hub events are provisional until the receiver stores a complete state of their source. A flag on the last event
+//! frame usually signals that; otherwise the receiver requests a watermark: see
+//! [`driftless_core::replica::Replica::complete`].
 //!
-//! Hubs also tell each other which sites they have sessions with: see [`presence`]. They add which of these are behind:
-//! see [`SiteLag`]. Nodes of one site tell each other whether they have a session with a hub.
+//! Hubs also report to each other which sites are connected to them (see [`presence`]) and which of those are behind
+//! (see [`SiteLag`]). Nodes of one site report to each other whether they have an uplink.
 //!
-//! # Flow
-//! Scopes go in the order fleet, profiles, sites, catalog, whatever was committed first. Frames of a session stay in
-//! order, so an urgent change waits for what the transport got before. An engine keeps that to what the link carries in
-//! about a second, or to a capped rate.
+//! # Flow control
+//! Scopes are sent in the priority order fleet, profiles, sites, catalog, regardless of commit order. A session's
+//! frames stay in order, so an urgent change waits behind those already passed to the transport. The engine limits that
+//! queue to what the link carries in about a second, or to a capped rate.
 //!
-//! Events travel as packs. While a node fills a peer, its frames build on each other. So an empty replica gets the
-//! whole of a scope for little more than its compressed documents. Its frames are still as small as its link needs.
-//! There is no other way to send much. The peer's vector contains what it acknowledged, and the next session goes on
-//! from there.
+//! Events are sent as compressed packs. During a bulk transfer, each frame is compressed with the previous ones as
+//! context. An empty replica thus gets a scope for little more than its compressed documents, in frames as small as its
+//! link needs. There is no separate snapshot transfer: the peer's version vector contains what it acknowledged, and the
+//! next session resumes from there.
 //!
 //! # Limits
-//! [`Limits`] bounds what a peer can make a node hold, unless another name is given:
+//! The memory and work that a peer can cause are bounded. Plain names are fields of [`Limits`]:
 //!
-//! | of a session | at most |
+//! | per session | limit |
 //! | --- | --- |
-//! | events under way | `window_bytes` and one frame, `window_frames`; of each, the places of its records |
-//! | frames to write | [`crate::quic::OUTGOING_FRAMES_MAX`]; events among them are under way |
-//! | one frame that arrives, and its records | [`frame::FRAME_BYTES_MAX`], [`frame::codec::EVENTS_BYTES_MAX`] |
-//! | what frames build on, each way | [`frame::codec::PREFIX_BYTES_MAX`], only while there is more to send |
-//! | scopes, each with vector and cursor | [`interest::INTEREST_SCOPES_MAX`]; a hub's are those of the fleet |
-//! | frames that could not be used whole | [`frame::INCOMPLETE_MAX`], until the next commit |
-//! | searches of the log | `restarts_per_minute`; besides, what was offered, and of an interest as much as a greeting lists |
+//! | events in flight | `window_bytes` plus one frame, and `window_frames`; only their sequence numbers are kept |
+//! | frames queued for writing | [`crate::quic::OUTGOING_FRAMES_MAX`]; their events count as in flight |
+//! | one incoming frame, and its records | [`frame::FRAME_BYTES_MAX`], [`frame::codec::EVENTS_BYTES_MAX`] |
+//! | compression context, each way | [`frame::codec::PREFIX_BYTES_MAX`], only while there is more to send |
+//! | scopes, each with version vector and cursor | [`interest::INTEREST_SCOPES_MAX`]; for a hub, those of the fleet |
+//! | frames that were only partly merged | [`frame::INCOMPLETE_MAX`], until the next commit |
+//! | log searches | `restarts_per_minute`, plus those offered, and for interest changes as many as a `Hello` may list |
 //!
-//! One call reads at most `work_bytes_max` of the log, in turns among the peers that have room. A slow, stuck or
-//! hostile peer has none, and changes neither turn nor frames of the others. A peer that breaks the protocol commits a
-//! [`Violation`], which ends its session. [`Engine::peers`] tells the reason.
+//! One call reads at most `work_bytes_max` of the log, round-robin among the peers whose send window is open. A slow,
+//! stuck or hostile peer's window is closed, so it does not affect the others. A protocol [`Violation`] ends the peer's
+//! session, and [`SyncEngine::peers`] reports the reason.
 //!
 //! # Example
-//! A store connects to a hub and gets the profile that it lacks:
+//! A retail store's node connects to a hub and gets the profile that it lacks:
 //!
 //! ```
 //! use driftless_core::{name::{Document, Kind}, replica::Replica, store::MemoryStore, testing};
@@ -154,7 +155,7 @@ pub use session::SessionId;
 pub use session::site_lag::SiteLag;
 pub use status::{Condition, Counters, CutTarget, PeerState, PeerStatus};
 
-// The paths of the first release. Programs that use them keep compiling.
+// Module paths of the first release, retained for compatibility.
 #[doc(hidden)]
 pub use engine::status::footprint;
 #[doc(hidden)]
@@ -164,14 +165,14 @@ pub use reconciliation::iblt as riblt;
 #[doc(hidden)]
 pub use refusals as refused;
 
-/// Deliveries, as the first release had them.
+/// Compatibility re-exports of the delivery types at their paths in the first release.
 #[doc(hidden)]
 pub mod delivery {
     pub use super::engine::delivery::BACKLOG_BYTES_MAX;
     pub use super::frame::inquiry::{Backlog, Delivery, EventPlace, PeerDelivery};
 }
 
-/// Inquiries, as the first release had them.
+/// Compatibility re-exports of the query types at their paths in the first release.
 #[doc(hidden)]
 pub mod inquiry {
     pub use super::frame::inquiry::{ANSWER_ENTRIES_MAX, Answer, Bits, PLACES_MAX, Question, SiteReach};

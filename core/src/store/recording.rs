@@ -1,7 +1,7 @@
-//! A store that records every call and fails where a test tells it to.
+//! A store wrapper for tests, which records every call and injects scripted failures.
 //!
-//! Tests share its [`OperationLog`] with the code that acknowledges. The recorded order proves that each
-//! acknowledgement follows the flush that covers it.
+//! Tests share its [`OperationLog`] with the code that acknowledges writes. The recorded order proves that each
+//! acknowledgement follows the flush that makes its write durable.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,7 +18,7 @@ pub enum Operation {
         /// Bytes of keys and values in the batch.
         bytes: usize,
     },
-    /// Every earlier batch is durable.
+    /// A flush succeeded, so every earlier batch is durable.
     Flush,
     /// An apply or a flush failed.
     Failed,
@@ -48,12 +48,12 @@ impl OperationLog {
     }
 }
 
-/// The operations of a [`RecordingStore`] that fail, each counted from 1.
+/// Which calls of a [`RecordingStore`] fail, by their number counted from 1.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Faults {
-    /// The apply that fails. It applies nothing of its batch.
+    /// Number of the `apply` call that fails, without applying any of its batch.
     pub apply: Option<u64>,
-    /// The flush that fails. It makes nothing durable.
+    /// Number of the `flush` call that fails, without making anything durable.
     pub flush: Option<u64>,
 }
 

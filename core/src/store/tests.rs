@@ -1,4 +1,4 @@
-//! Tests of the laws of batches, and of every adapter against a model.
+//! Tests of batches, and model-based tests of every store implementation.
 
 #![allow(clippy::unwrap_used)]
 
@@ -80,7 +80,7 @@ proptest! {
     }
 }
 
-/// Runs a history on a store and on the model, and compares every answer.
+/// Runs a history on a store and on the model, and compares every result.
 fn follow<S: Store>(steps: Vec<Step>, mut store: S, mut reopen: impl FnMut(S) -> S) {
     let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     for step in steps {

@@ -1,4 +1,4 @@
-//! Finds real input for tests and benchmarks. This input is not part of the project.
+//! Locates the real-world input data for tests and benchmarks, which is not part of the repository.
 
 use std::path::{Path, PathBuf};
 

@@ -1,12 +1,12 @@
-//! Tables of encodings: text files with the expected bytes of every type that nodes store or send.
+//! Golden encodings: text files with the expected bytes of every type that nodes store or send.
 //!
-//! Each line holds the name of a type, `=`, and its encoding. Text stands in quotes, and other bytes are hex.
-//! The part of a name before `/` is its section. One test checks whole sections.
+//! Each line has the name of a type, `=`, and its encoding. Text is quoted, and other bytes are hex. The part of a name
+//! before `/` is its section. One test checks whole sections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// How nodes use an encoding. This decides what a change of it needs.
+/// How nodes use an encoding, which determines the compatibility work that changing it requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EncodingUse {
     /// Authors sign these bytes, or nodes compare their hashes.
@@ -38,7 +38,7 @@ impl EncodingUse {
     }
 }
 
-/// A text file with encodings.
+/// A golden file of expected encodings.
 #[derive(Debug, Clone, Copy)]
 pub struct EncodingTable {
     /// Path of the file in the repository, for messages.

@@ -16,7 +16,7 @@ pub fn seeds(second_tier: u64) -> std::ops::Range<u64> {
     first..first.saturating_add(number("DRIFTLESS_CASES").unwrap_or(default.into()))
 }
 
-/// A stream of random numbers that a seed determines.
+/// A seeded, deterministic pseudo-random number generator.
 #[derive(Debug, Clone)]
 pub struct Random([u64; 4]);
 

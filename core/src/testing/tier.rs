@@ -1,6 +1,6 @@
 //! The two tiers of tests, which differ in how many random cases they draw.
 
-/// The first tier draws this fraction of the cases, because it runs without optimisation.
+/// Divisor for the number of cases in the first tier, which runs without optimisation.
 const FIRST_TIER_DIVISOR: u32 = 8;
 
 /// Returns whether this is the second tier, which `DRIFTLESS_TIER=2` selects.

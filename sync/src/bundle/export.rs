@@ -1,8 +1,7 @@
-//! Writes a bundle in small steps, from a replica that continues to accept writes.
+//! Incremental export of a bundle from a replica that continues to accept writes.
 //!
-//! The exporter fixes the bundle's content at its creation: the version vectors at one log position, for all
-//! scopes. The bundle omits later events. An event of one scope thus never depends on a missing event of
-//! another.
+//! The exporter fixes the bundle's content at its creation: the version vectors of all scopes at one log position.
+//! Later events are omitted, so an event of one scope never depends on a missing event of another.
 
 use std::collections::VecDeque;
 
@@ -24,17 +23,17 @@ use crate::proto::frame::codec::{Backlog, Codec, Prefix};
 const CHUNK_BYTES: usize = 64 << 10;
 /// Approximate bytes that one step returns.
 const STEP_BYTES: usize = 256 << 10;
-/// Most bytes of log that one step reads.
+/// Maximum number of log bytes that one step reads.
 const WORK_BYTES: usize = 1 << 20;
 
-/// A bundle in progress.
+/// An incremental bundle writer. Call [`Exporter::step`] until it returns `None`.
 #[derive(Debug)]
 pub struct Exporter {
     hasher: blake3::Hasher,
     head: Option<Head>,
     outlines: VecDeque<Outline>,
     records: VecDeque<Record>,
-    /// Scopes with events to write, and the log position reached in the first one.
+    /// Scopes with events left to write. `after` is the log position reached in the first one.
     pending: VecDeque<Outline>,
     after: Option<u64>,
     codec: Codec,
@@ -63,7 +62,7 @@ impl Exporter {
         }
     }
 
-    /// Tells the importer which events of the bundle are provisional here, so that it does not confirm them.
+    /// Records which of the bundle's events are provisional here, so that the importer does not confirm them.
     ///
     /// The replica must not have changed since the outlines were created.
     #[must_use]

@@ -1,4 +1,4 @@
-//! Merges a bundle into a replica, as if a peer had sent it.
+//! Imports a bundle into a replica, with the same checks as for events from a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::{Head, Outline, PROVISIONAL_RECORD, Part, Purpose, Receipt};
 use crate::proto::Interest;
 use crate::proto::interest::INTEREST_SCOPES_MAX;
 
-/// Most missing parts of chains that an outcome lists. It only counts further ones.
+/// Maximum number of missing ranges that an import's outcome lists. Further ones are only counted.
 const MISSING_NAMED_MAX: usize = 64;
 
 /// The reason why an import stopped.
@@ -31,27 +31,27 @@ pub enum ImportError {
         /// The node's fleet.
         expected: FleetId,
     },
-    /// The maker's key is revoked.
+    /// The exporting node's key is revoked.
     #[error("the key of {maker}, which made this bundle, was revoked")]
     Revoked {
-        /// The maker.
+        /// The name of the exporting node.
         maker: String,
     },
-    /// The maker may not send one of the bundle's scopes.
+    /// The exporting node is not authorised to send one of the bundle's scopes.
     #[error("{maker} made this bundle and may not carry {scope}")]
     Outside {
-        /// The maker.
+        /// The name of the exporting node.
         maker: String,
-        /// The scope.
+        /// The unauthorised scope.
         scope: Scope,
     },
     /// The bundle has events of a scope that it does not list.
     #[error("the bundle carries events of {scope}, and its head does not list them")]
     Undeclared {
-        /// The scope.
+        /// The unlisted scope.
         scope: Scope,
     },
-    /// The events broke a rule, or this node's store failed.
+    /// The events violated the protocol, or this node's store failed.
     #[error(transparent)]
     Merge(#[from] MergeError),
     /// This node's store failed.
@@ -59,47 +59,47 @@ pub enum ImportError {
     Store(#[from] StoreError),
 }
 
-/// Consecutive places of a chain that the maker holds and this replica still lacks after the import.
+/// A range of a chain's events that the exporting node stores and this replica still lacks after the import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
-    /// The scope.
+    /// The scope of the chain.
     pub scope: Scope,
-    /// The chain.
+    /// The incomplete chain.
     pub chain: ChainId,
-    /// The first missing place.
+    /// Sequence number of the first missing event.
     pub from_seq: u64,
-    /// The last missing place.
+    /// Sequence number of the last missing event.
     pub to_seq: u64,
-    /// Whether the bundle starts after these places, because its maker assumed that this replica holds them.
+    /// Whether the bundle starts after `from_seq`, because the exporting node assumed that this replica had that event.
     pub is_before: bool,
 }
 
 /// The outcome of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Imported {
-    /// Events that this replica did not hold before.
+    /// Number of events that were new to this replica.
     pub accepted: u64,
-    /// Events that this replica already held.
+    /// Number of events that this replica already stored.
     pub duplicates: u64,
-    /// Accepted events without effect.
+    /// Number of accepted events that have no effect, for example because their author is revoked.
     pub void: u64,
-    /// Events that the replica refused for good.
+    /// Number of events that the replica rejected permanently.
     pub refused: u64,
     /// Scopes of the bundle outside of the node's interest.
     pub outside: BTreeSet<Scope>,
     /// Whether some chains fork between the two nodes, and the bundle lacks events to resolve that.
     pub parted: bool,
-    /// Parts of chains that the maker holds and this replica lacks, up to a limit.
+    /// Ranges of events that the exporting node stores and this replica lacks, up to a limit.
     pub missing: Vec<Missing>,
-    /// Number of all missing parts, including unlisted ones.
+    /// Total number of missing ranges, including unlisted ones.
     pub missing_count: u64,
 }
 
 /// The import of a bundle into a replica.
 ///
-/// The caller passes each part that [`super::Parts`] returns, and commits the replica at any time. After the
-/// last commit it asks for the outcome. Before it passes the head, the caller must check that the
-/// certificates are the maker's.
+/// The caller passes each part that [`super::BundleReader`] returns, may commit the replica at any time, and reads the
+/// outcome after the last commit. Before it passes the header, it must verify the certificates against the exporting
+/// node's key and name.
 ///
 /// Hub events stay provisional until the signed end of the file confirms them: see [`Importer::watermark`].
 #[derive(Debug)]
@@ -110,7 +110,7 @@ pub struct Importer {
     counts: Imported,
     parted: BTreeSet<Scope>,
     is_authentic: bool,
-    /// The boundary of the maker's complete state; `None` if the maker could not describe it.
+    /// The boundary of the exporting node's complete state, or `None` if it was too large to encode.
     boundary: Option<Watermark>,
 }
 
@@ -161,10 +161,11 @@ impl Importer {
         }
     }
 
-    /// Returns the maker's complete state within this node's interest, once the parts before the events were read.
+    /// Returns the watermark of the exporting node's complete state, restricted to this node's interest. Valid once the
+    /// parts before the events were read.
     ///
-    /// Returns `None` if that state is not complete for this node. A bundle for another site lacks this site's holds and
-    /// overrides, and a bundle from a site lacks those of all other sites that a hub serves.
+    /// Returns `None` if that state is not complete for this node. A bundle for another site lacks this site's holds
+    /// and overrides, and a bundle from a site lacks those of all other sites that a hub serves.
     pub fn watermark(&self) -> Option<Watermark> {
         let (head, boundary) = (self.head.as_ref()?, self.boundary.as_ref()?);
         let is_whole = match (&self.interest, &head.purpose) {
@@ -245,7 +246,7 @@ impl Importer {
             }
             let own = replica.vector(scope);
             let held = replica.without_past(scope, outline.held.clone());
-            // A boot retirement is no event. If it must wait, it arrives again with the next bundle or
+            // An epoch fence is not an event. If it cannot be applied yet, it arrives again with the next bundle or
             // session.
             let chains = held.iter().filter(|(chain, _)| !chain.is_closing());
             let lacks = chains.filter(|(chain, head)| !own.covers(chain, head.seq));
@@ -264,7 +265,8 @@ impl Importer {
         imported
     }
 
-    /// Returns the maker's receipt if the whole file was read. The next bundle for the maker starts there.
+    /// Returns the exporting node's receipt, if the whole file was read and verified. The next bundle for that node can
+    /// start there.
     ///
     /// A snapshot gives no receipt, because it describes a node that no longer exists.
     pub fn receipt(&self) -> Option<Receipt> {

@@ -1,4 +1,4 @@
-//! Reads a bundle: takes bytes and returns checked parts.
+//! Streaming parser of a bundle, which verifies each part's checksum and the final signature.
 
 use driftless_core::event::codec::{DecodeError, Reader};
 use driftless_core::event::pack::Unpacked;
@@ -12,29 +12,29 @@ use super::{
 };
 use crate::proto::frame::codec::{self, Prefix};
 
-/// A part of a bundle with a valid check.
+/// A decoded part of a bundle whose checksum is valid.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Part {
-    /// The first part.
+    /// The header, which is the first part.
     Head(Box<Head>),
-    /// The maker's description of a scope.
+    /// The version vectors of one scope.
     Scope(Outline),
-    /// A record of a snapshot.
+    /// An auxiliary record.
     Record(Record),
     /// Records of the log, in causal order.
     Events(Vec<Unpacked>),
-    /// The last part. The maker's signature over the whole file is valid.
+    /// The last part. The exporting node's signature over the whole file is valid.
     End {
         /// Number of log records in the file.
         records: u64,
     },
 }
 
-/// The reason why a file cannot be read further. The parts read before that are as the maker wrote them.
+/// Why a bundle cannot be read further. The parts returned before the error passed their checksums.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BundleError {
     /// The file is not a bundle.
-    #[error("this is no bundle: its first bytes are others")]
+    #[error("this is no bundle: it does not start with the bundle magic bytes")]
     NotABundle,
     /// The file has another version of the format.
     #[error("this is a bundle of version {found}; this software reads version {VERSION}: upgrade it")]
@@ -42,13 +42,13 @@ pub enum BundleError {
         /// Version of the file.
         found: u8,
     },
-    /// The file differs from the written bytes.
+    /// A checksum or length is wrong, or bytes follow the last part.
     #[error("the bundle is damaged at byte {at}: copy it again, or export it again")]
     Damaged {
         /// Offset of the damaged part.
         at: u64,
     },
-    /// The check is valid but the content is malformed, because the maker wrote it wrongly.
+    /// The checksum is valid but the content is malformed, so the exporting node wrote it wrongly.
     #[error("the bundle is not well-formed in the part at byte {at}: {source}")]
     Malformed {
         /// Offset of the malformed part.
@@ -62,12 +62,12 @@ pub enum BundleError {
         /// Number of bytes in complete parts.
         at: u64,
     },
-    /// The signature is not the maker's.
-    #[error("the signature of the bundle is not that of its maker")]
+    /// The signature does not match the key in the header.
+    #[error("the bundle's signature does not match the key of the node that exported it")]
     Signature,
 }
 
-/// Converts the bytes of a file to its parts.
+/// A streaming parser that turns the bytes of a bundle file into verified parts.
 #[derive(Debug)]
 pub struct Parts {
     hasher: blake3::Hasher,
@@ -156,7 +156,7 @@ impl Parts {
         self.at
     }
 
-    /// Reads the first bytes of the file. Returns false if some of them are still missing.
+    /// Consumes the magic bytes and the version. Returns false if more input is needed.
     fn begin(&mut self) -> Result<bool, BundleError> {
         let known = self.pending.len().min(MAGIC.len());
         if self.pending[..known] != MAGIC[..known] {
@@ -190,7 +190,7 @@ impl Parts {
         part.ok_or(BundleError::Signature)
     }
 
-    /// Reads the body of a part. Returns `None` if a signature is not the maker's.
+    /// Decodes the body of a part. Returns `None` if the final signature is invalid.
     fn body(
         &mut self,
         kind: u8,

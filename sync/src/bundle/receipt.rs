@@ -1,4 +1,4 @@
-//! Receipts: the version vectors of a node at the time when it made a bundle.
+//! Receipts: the version vectors of a node at the time when it exported a bundle.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const VERSION: u8 = 1;
 /// The version vectors of a node, by scope.
 pub type Holdings = BTreeMap<Scope, Vector>;
 
-/// Returns the events that all of these nodes hold.
+/// Returns the events that all of these nodes store: the pointwise minimum of their version vectors.
 pub fn held_by_all(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
     let meet = |one: Holdings, other: Holdings| {
         let both = one.into_iter().filter_map(|(scope, vector)| {
@@ -27,7 +27,7 @@ pub fn held_by_all(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
     nodes.into_iter().reduce(meet).unwrap_or_default()
 }
 
-/// Returns the events that at least one of these nodes holds.
+/// Returns the events that at least one of these nodes stores: the pointwise maximum of their version vectors.
 pub fn held_by_any(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
     let join = |mut one: Holdings, other: Holdings| {
         for (scope, vector) in other {
@@ -38,24 +38,24 @@ pub fn held_by_any(nodes: impl IntoIterator<Item = Holdings>) -> Holdings {
     nodes.into_iter().reduce(join).unwrap_or_default()
 }
 
-/// A node's statement of its durable events.
+/// A node's report of its durable events, which lets the next bundle for it omit them.
 ///
-/// A receipt only saves bytes. After a wrong, old or lost receipt, the next bundle for that node is longer or
-/// starts too late. The import reports a late start.
+/// A receipt is only an optimisation. After a wrong, stale or lost one, the next bundle for that node is larger or
+/// starts too late, which the import reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipt {
-    /// The node's boot at the time of the statement.
+    /// The node's writer epoch when it exported the bundle.
     pub boot: Boot,
     /// The node's version vectors, by scope.
     pub scopes: Holdings,
 }
 
 impl Receipt {
-    /// Combines this receipt with a newly arrived one of the node, and returns the one to keep.
+    /// Combines this receipt with a newly arrived one from the same node, and returns the one to keep.
     ///
-    /// Receipts of one boot can arrive in any order, because the holdings of a boot only grow. After the loss
-    /// of its disk, a later boot may hold less than an earlier one. The order of boots is unknown, so the
-    /// most recently arrived receipt counts.
+    /// Receipts of one writer epoch are joined, because its events only grow, so they can arrive in any order. After a
+    /// disk loss, a later epoch may store less than an earlier one. Epochs are not ordered, so between epochs the last
+    /// receipt to arrive wins.
     pub fn renew(mut self, arrived: Self) -> Self {
         if self.boot != arrived.boot {
             return arrived;
@@ -76,7 +76,7 @@ impl Receipt {
         writer.bytes
     }
 
-    /// Decodes the output of [`Receipt::encode`].
+    /// Decodes the output of [`BundleReceipt::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         if reader.byte("receipt version")? != VERSION {

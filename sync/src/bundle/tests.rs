@@ -1,4 +1,4 @@
-//! Two sites without a network, a hub, and people who carry files between them.
+//! Fixtures: a hub and two air-gapped sites that exchange bundles.
 #![allow(clippy::unwrap_used)]
 
 mod carrying;
@@ -163,7 +163,7 @@ fn key_of(site: &str) -> u16 {
     10 + site.strip_prefix("store-").unwrap().parse::<u16>().unwrap()
 }
 
-/// Returns whether a hub and a site hold equal events in the site's scopes.
+/// Returns whether a hub and a site store the same events in the site's scopes.
 fn agree(hub: &Node, site: &Node) -> bool {
     let PeerKind::Site { namespace, site: name, .. } = &site.kind else { panic!("a site") };
     scopes_of(namespace, name).iter().all(|scope| hub.replica.digest(scope) == site.replica.digest(scope))

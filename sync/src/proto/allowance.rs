@@ -1,12 +1,11 @@
-//! What a node of a site may leave behind here: much at once, and little from then on.
+//! Ingest quota for sites' nodes: a leaky bucket per key, with a large burst and a low sustained rate.
 //!
-//! Whatever a key may write is kept and passed on, as every replica has to hold the same. So the limit stands where
-//! events enter: a node of a site that brings more loses its session. It comes back once its allowance has room again.
-//! That delays, and decides nothing about any event: what one replica took, all others take from it. Hubs have no
-//! allowance, because what they bring entered elsewhere.
+//! Every authorised event is stored and forwarded, because all replicas must converge. The quota therefore applies
+//! where events enter the fleet: a site's node that exceeds it loses its session, and may reconnect after a back-off.
+//! This only delays events and never invalidates one; what one replica accepted, all others accept from it. Hubs have
+//! no quota, because their events entered elsewhere.
 //!
-//! The limits are far beyond what a site writes, also after a year without a link: its checkpoints keep what it
-//! holds small.
+//! The limits are far above what a site writes, even after a year offline, because checkpoints keep its history small.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +16,15 @@ use super::interest::{PeerInfo, PeerKind};
 use super::limits::Limits;
 use super::reason::Reason;
 
-/// What a chain costs besides its events: every vector and every document that it touches names it for good.
+/// Fixed quota cost of a new chain, which stays forever in the version vectors and in the documents that it writes.
 const CHAIN_BYTES: u64 = 1 << 10;
-/// What others of the site signed counts by this less: one node carries the uplink for all of them.
+/// Divisor of the cost of events relayed for other nodes of the site, because one node carries the uplink for all of
+/// them.
 const RELAYED_PARTS: u64 = 8;
-/// How long a node stays away that brought more than it may: then it has this much of its allowance again.
+/// How long a node is refused after exceeding its quota. Its bucket drains in the meantime.
 const AWAY_MS: u64 = 3_600_000;
 
-/// What nodes of sites left behind of late, by key; nothing for those who have all of their allowance.
+/// Recent quota usage of sites' nodes, by key. Nodes whose bucket is empty have no entry.
 #[derive(Debug, Default)]
 pub(crate) struct Allowances(BTreeMap<Author, Spent>);
 
@@ -32,11 +32,12 @@ pub(crate) struct Allowances(BTreeMap<Author, Spent>);
 struct Spent {
     bytes: u64,
     at_ms: u64,
-    /// Until then the node stays away.
+    /// Time until which the node's sessions are refused.
     away_until_ms: u64,
 }
 
-/// What records of a peer weigh if they are new here: those of its own site, as nodes of sites write nowhere else.
+/// Returns the quota cost of a peer's records in bytes. Only records of its own site count, because a site's node
+/// writes nowhere else.
 pub(crate) fn weight(peer: &PeerInfo, records: &[Unpacked]) -> u64 {
     let PeerKind::Site { namespace, site, .. } = &peer.kind else { return 0 };
     let of_site = records.iter().filter(|unpacked| unpacked.record.scope().belongs_to(namespace, site));
@@ -49,7 +50,7 @@ pub(crate) fn weight(peer: &PeerInfo, records: &[Unpacked]) -> u64 {
 }
 
 impl Allowances {
-    /// Takes note of what a peer left behind; an error if that is more than it may.
+    /// Charges `bytes` to a peer's quota. Fails, and starts the back-off, if the quota is exceeded.
     pub(crate) fn spend(
         &mut self,
         peer: &PeerInfo,
@@ -68,20 +69,20 @@ impl Allowances {
         if is_over { Err(over(limits)) } else { Ok(()) }
     }
 
-    /// Why a peer may not come back yet, if it may not.
+    /// Returns the reason to refuse a peer that is still in its back-off.
     pub(crate) fn refusal(&self, peer: &PeerInfo, now_ms: u64, limits: &Limits) -> Option<Reason> {
         let is_away = self.0.get(&peer.key).is_some_and(|spent| now_ms < spent.away_until_ms);
         is_away.then(|| over(limits))
     }
 
-    /// Forgets those who have all of their allowance again.
+    /// Removes the entries whose bucket has drained and whose back-off has ended.
     pub(crate) fn sweep(&mut self, now_ms: u64, limits: &Limits) {
         self.0.retain(|_, spent| spent.left(now_ms, limits) > 0 || now_ms < spent.away_until_ms);
     }
 }
 
 impl Spent {
-    /// What counts of it by now.
+    /// Returns the bytes that are still in the bucket at `now_ms`.
     fn left(self, now_ms: u64, limits: &Limits) -> u64 {
         let passed_ms = now_ms.saturating_sub(self.at_ms);
         self.bytes.saturating_sub(passed_ms.saturating_mul(limits.site_bytes_per_second) / 1_000)
@@ -129,7 +130,7 @@ mod tests {
         let peer = node(1);
         let limits = Limits { site_bytes_max: 10_000_000, site_bytes_per_second: 1_000, ..Limits::default() };
         let mut allowances = Allowances::default();
-        // What a site writes day by day never adds up.
+        // A site's normal daily writes never accumulate.
         for round in 0..100_000 {
             assert_eq!(allowances.spend(&peer, 100, round * 100, &limits), Ok(()));
         }

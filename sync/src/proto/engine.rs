@@ -1,24 +1,25 @@
-//! The engine: one per node, with all of its peers.
+//! The sync engine: one per node, for all of its peers.
 //!
-//! Each part of an engine owns one piece of its state. The engine gives every input to the parts that it concerns, in a
-//! fixed order. It reads and merges through the node's replica, which the caller owns, commits and lends for a call.
+//! Each component owns one piece of the engine's state. The engine dispatches every input to the components concerned,
+//! in a fixed order. It reads and merges through the node's replica, which the caller owns, commits, and lends for each
+//! call.
 //!
-//! | part | owns |
+//! | field | state |
 //! | --- | --- |
-//! | `Sessions` | the sessions, by number, key, scope and role |
-//! | `Exchange` | what this node holds, and the turns in which it sends events |
-//! | `Intake` | whom to answer after the next commit |
-//! | `Watermarks` | which complete states this node awaits from its sources |
-//! | `Responder` | which peers await a complete state from this node |
-//! | `Gate` | cuts, allowances and refusals |
-//! | `Away` | what peers held that are away |
-//! | `Teller` | leases of sites, and what other hubs know of them |
-//! | `Reporter` | which sites of a hub are behind |
-//! | `Repair` | searches for what the own store lost |
-//! | `Conditions` | what an operator should know |
-//! | `Uplink` | what the other nodes of the site know of this node's uplink |
+//! | `sessions` | the sessions, indexed by id, key, scope and role |
+//! | `exchange` | this node's version vectors, and the scheduler that sends events |
+//! | `intake` | the sessions to acknowledge after the next commit |
+//! | `watermarks` | the complete states that this node awaits from its sources |
+//! | `responder` | the peers that await a complete state from this node |
+//! | `gate` | link cuts, quotas and refusals |
+//! | `disconnected` | the last known version vectors of disconnected peers |
+//! | `presence` | leases of sites, and what other hubs know of them |
+//! | `reporter` | the sites of this hub that are behind |
+//! | `repair` | requests for events that the local store lost |
+//! | `conditions` | conditions to report to operators |
+//! | `uplink` | what the site's other nodes know of this node's uplink |
 //!
-//! An engine opens no connection, reads no clock and keeps nothing on disk.
+//! An engine opens no connection, reads no clock and stores nothing on disk.
 
 mod away;
 pub(super) mod delivery;
@@ -72,38 +73,38 @@ pub use self::watermarks::RequiredScopes;
 pub use super::output::Output;
 pub use super::this_node::{EngineConfig, PROTOCOL_VERSIONS, SCHEMA_VERSIONS};
 
-/// How often all sessions are looked at.
+/// Interval of the periodic check of all sessions, in milliseconds.
 const SWEEP_MS: u64 = 60_000;
-/// Number of peers of a scope from which on its bursts are gathered.
+/// Minimum number of peers subscribed to a scope for its bursts of commits to be batched.
 const GATHERING_PEERS_MIN: usize = 8;
 
-/// What happens to an engine.
+/// An input to the engine, from the transport, the timer or the replica's owner.
 #[derive(Debug)]
 pub enum Input {
     /// A connection to an authenticated peer is open.
     Connected {
-        /// Its number, never used before.
+        /// The new session's id, which must never have been used before.
         session: SessionId,
-        /// The peer.
+        /// The peer's authenticated identity.
         peer: PeerInfo,
     },
-    /// One whole frame arrived, as [`frame_length`](super::frame::frame_length) cut it.
+    /// One complete frame arrived, as delimited by [`frame_length`](super::frame::frame_length).
     Frame {
-        /// The session.
+        /// The session on which it arrived.
         session: SessionId,
         /// The frame with its length prefix.
         bytes: Vec<u8>,
     },
-    /// The connection is gone.
+    /// The connection has closed.
     Closed {
-        /// The session.
+        /// The session that ended.
         session: SessionId,
-        /// What the transport says about it.
+        /// The transport's description of the cause.
         reason: String,
-        /// For how long it had heard nothing, in milliseconds.
+        /// Time since the transport last received anything from the peer, in milliseconds.
         silent_ms: u64,
     },
-    /// Time has passed.
+    /// The timer fired: see [`SyncEngine::next_timeout`].
     Tick,
     /// The replica was committed: everything merged and written before is durable.
     Committed {
@@ -112,7 +113,8 @@ pub enum Input {
     },
 }
 
-/// Keeps the replica of one node and those of its peers alike. The [module](super) describes the order of calls.
+/// The sans-IO state machine that syncs one node's replica with those of its peers. The [module](super) describes the
+/// order of calls.
 pub struct Engine {
     pub(crate) node: ThisNode,
     pub(crate) sessions: Sessions,
@@ -131,9 +133,9 @@ pub struct Engine {
     has_revocation_claim: bool,
 }
 
-/// Inputs.
+/// Input handling and timers.
 impl Engine {
-    /// An engine without sessions.
+    /// Creates an engine without sessions.
     pub fn new(config: EngineConfig) -> Self {
         Self {
             node: ThisNode { config, now_ms: 0, offers_blobs: false },
@@ -154,14 +156,14 @@ impl Engine {
         }
     }
 
-    /// Tells the peers of later sessions that the shell serves blobs.
+    /// Advertises in all later handshakes that this node serves blobs.
     pub fn offer_blobs(&mut self) {
         self.node.offers_blobs = true;
     }
 
     /// Makes a site's node confirm a state only if its watermark covers the scopes that `compute` returns for it.
     ///
-    /// The shell must keep [`Engine::required_scopes`] in the node's interest, or no watermark will cover them.
+    /// The caller must keep [`SyncEngine::required_scopes`] in the node's interest, or no watermark will cover them.
     pub fn require_scopes(&mut self, compute: RequiredScopes) {
         self.watermarks.require(compute);
     }
@@ -171,10 +173,11 @@ impl Engine {
         self.watermarks.required_scopes()
     }
 
-    /// Takes one input and appends to `out` what the shell has to do. `now_ms` grows, from any start.
+    /// Handles one input, and appends the actions for the caller to `out`. `now_ms` is a monotonic clock with any
+    /// origin.
     ///
-    /// A peer that does something wrong only loses its session. An error means that the replica's disk fails, and that
-    /// the node has to stop.
+    /// A misbehaving peer only loses its session. An error means that the replica's store has failed, and the node must
+    /// stop.
     pub fn handle(
         &mut self,
         now_ms: u64,
@@ -184,7 +187,7 @@ impl Engine {
     ) -> Result<(), StoreError> {
         self.node.advance(now_ms);
         if self.sessions.is_empty() && !matches!(input, Input::Committed { .. }) {
-            // What is durable by now is compared when a session begins, and never pushed.
+            // Without sessions there is nobody to push to; later sessions find these events by comparison.
             self.exchange.sender.advance(replica.position());
         }
         let owed_answers = self.wants_commit();
@@ -207,7 +210,7 @@ impl Engine {
         self.uplink.tell(&mut self.sessions, &self.node, out);
         self.advance_watermarks(replica, out);
         self.end_without_retention(replica, out);
-        // An acknowledgement leaves only when this call returns. So bulk work goes on at the next tick.
+        // Acknowledgements are sent only when this call returns, so defer bulk work to the next tick if any are due.
         let limits = self.node.limits();
         let is_urgent = owed_answers || self.wants_commit();
         let work_bytes_max =
@@ -216,18 +219,18 @@ impl Engine {
         sender.pump(work_bytes_max, &mut self.sessions, &self.node, replica, out)?;
         sender.drop_passed(&self.sessions, self.intake.uncommitted());
         self.plan_reports();
-        // This comes last. Ahead of `committed`, it would keep the vectors of after the commit as those of before.
+        // Must run last: before `committed`, it would cache the post-commit version vectors as the pre-commit ones.
         self.away.settle_unknown(&mut self.exchange.holdings, &self.node, replica);
         Ok(())
     }
 
-    /// Tells whether peers wait for a commit of the replica and [`Input::Committed`].
+    /// Returns whether peers are waiting for a commit of the replica, followed by [`EngineInput::Committed`].
     pub fn wants_commit(&self) -> bool {
         !self.intake.uncommitted().is_empty() || self.watermarks.wants_commit()
     }
 
-    /// Tells when the engine needs the next [`Input::Tick`] if it gets no other input before. A time that has passed
-    /// means at once, after other inputs had their turn.
+    /// Returns when the engine needs the next [`EngineInput::Tick`], unless another input comes first. A time in the
+    /// past means as soon as pending inputs are handled.
     pub fn next_timeout(&self) -> Option<u64> {
         let sender = &self.exchange.sender;
         if sender.is_ready() || self.watermarks.wants_commit() {
@@ -280,7 +283,7 @@ impl Engine {
         self.tell_hubs(out);
     }
 
-    /// Tells the hubs whose time has come of the leases that changed, and then of the sites that are behind.
+    /// Sends the due presence updates to other hubs, followed by the report of sites that are behind.
     fn tell_hubs(&mut self, out: &mut Vec<Output>) {
         let mut told = vec![];
         self.sessions.each_hub(|session| {
@@ -302,12 +305,12 @@ impl Engine {
         }
     }
 
-    /// Tells whether this node has sites to report on.
+    /// Returns whether this node is a hub with sites to report on.
     fn reports(&self) -> bool {
         self.node.is_hub() && self.presence.has_sites()
     }
 
-    /// Ends sessions whose peer does not answer, and renews allowances. This happens once a minute.
+    /// Ends stalled sessions, and renews quotas and rate limits. Runs once a minute.
     fn sweep(&mut self, out: &mut Vec<Output>) {
         self.sweep_at_ms = self.node.now_ms + SWEEP_MS;
         self.gate.sweep(&self.node);
@@ -317,7 +320,8 @@ impl Engine {
         stalled.into_iter().for_each(|id| self.end(id, Reason::Stalled { ms }, out));
     }
 
-    /// Follows a commit: everything before is durable. Each part of the engine hears of it, the peers last.
+    /// Handles a commit: updates each component, pushes the changes to subscribed peers, and finally sends
+    /// acknowledgements.
     fn committed(
         &mut self,
         changed: &[Scope],
@@ -342,7 +346,7 @@ impl Engine {
             }
             let (before, now) = self.exchange.holdings.follow(scope, replica);
             self.away.note_missed(scope, &before, &self.sessions);
-            // Only the scopes that many peers want are worth gathering.
+            // Batching pays off only for scopes with many subscribers.
             let events = now.events().saturating_sub(before.events());
             let is_wide = interested.len() >= GATHERING_PEERS_MIN;
             let later_ms = is_wide.then(|| self.exchange.sender.gather(events, self.node.now_ms)).flatten();
@@ -368,7 +372,7 @@ impl Engine {
     }
 }
 
-/// Frames.
+/// Frame handling.
 impl Engine {
     fn frame(
         &mut self,
@@ -393,7 +397,7 @@ impl Engine {
         }
     }
 
-    /// Takes a frame of a session in which both sides have greeted.
+    /// Handles a frame of a session whose handshake is complete.
     fn live_frame(
         &mut self,
         id: SessionId,
@@ -453,7 +457,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Takes the peer's greeting. From here on the session is live.
+    /// Handles the peer's `Hello`, which completes the handshake, and starts comparing scopes.
     fn hello(
         &mut self,
         id: SessionId,
@@ -485,8 +489,8 @@ impl Engine {
         self.exchange.compare(session, hello, &listed, &self.node, replica, out)
     }
 
-    /// Ends one of two sessions with one run of one node. The one that the smaller key dialled stays, or the newer if
-    /// one side dialled both. Returns true if `id` is the one that goes.
+    /// Ends one of two sessions with the same node and writer epoch. The one dialled by the smaller key survives, or
+    /// the newer if one side dialled both. Returns true if `id` was ended.
     fn replaced_by_twin(&mut self, id: SessionId, out: &mut Vec<Output>) -> bool {
         let Some(session) = self.sessions.get(&id) else { return true };
         let dialled = session.peer.dialled;
@@ -503,7 +507,7 @@ impl Engine {
         false
     }
 
-    /// Takes the peer's vector of a scope.
+    /// Handles the peer's version vector of a scope.
     fn vector(
         &mut self,
         id: SessionId,
@@ -523,7 +527,7 @@ impl Engine {
         self.conditions.check_own_history(scope, (&vector, &own), replica, out);
         let due = exchange.take_vector(session, scope, (vector, ask), node, replica)?;
         if parts {
-            // This node asks for the scope after the next commit, as it does for all that it lacks.
+            // A chain has forked: request the scope after the next commit, as for any missing events.
             session.replies.ask_again(scope.clone());
             self.intake.await_commit(id);
         }
@@ -537,7 +541,7 @@ impl Engine {
     }
 }
 
-/// Checks that this node and its peer speak a common version, and belong to one fleet.
+/// Checks that this node and its peer share a protocol and a schema version, and belong to the same fleet.
 fn check_versions(hello: &Hello, node: &ThisNode, replica: &Replica) -> Result<(), Reason> {
     let versions =
         [("protocol", node.config.protocol, hello.protocol), ("schema", SCHEMA_VERSIONS, hello.schema)];
@@ -549,7 +553,7 @@ fn check_versions(hello: &Hello, node: &ThisNode, replica: &Replica) -> Result<(
     if hello.fleet == replica.fleet() { Ok(()) } else { Err(Reason::Fleet) }
 }
 
-/// Tells whether the last commit dropped what was held of a scope, with the site that it belonged to.
+/// Returns whether the last commit dropped a scope's events because its site was decommissioned.
 fn has_gone(scope: &Scope, replica: &Replica) -> bool {
     let before = replica.before(scope).filter(|_| replica.era(scope) > 0);
     before.is_some_and(|before| {

@@ -1,4 +1,4 @@
-//! Bundles that people carry in any order, repeatedly, or never.
+//! Bundles that are delivered in any order, repeatedly, or never.
 
 use super::*;
 
@@ -16,8 +16,7 @@ fn a_bundle_brings_what_is_lacking_and_a_receipt_makes_the_next_one_short() {
     assert_eq!(hub.take(&home).accepted, 1);
     assert!(agree(&hub, &store) && hub.has(Kind::Machine, "store-1.till-1"));
 
-    // The hub knows from the receipt what the store holds. This includes restarts, as long as the hub keeps
-    // the receipt.
+    // The receipt tells the hub what the site stores. It stays valid across restarts, as long as the hub keeps it.
     hub.write_profile("p0", 100);
     let next = hub.for_site("store-1");
     assert!(next.len() * 3 < first.len(), "{} of {}", next.len(), first.len());
@@ -64,8 +63,7 @@ fn events_that_came_by_hand_do_not_come_again() {
     assert_eq!(hub.replica.names(Kind::Machine, None, &Default::default()).len(), 500);
 }
 
-/// Two sites exchange bundles with a hub. People write, export, lose files, carry old ones, and carry some
-/// twice.
+/// Two sites exchange bundles with a hub. Nodes write and export at random, and files are lost, delayed or duplicated.
 #[test]
 fn sites_that_only_ever_see_bundles_converge() {
     let mut lost = 0;

@@ -1,8 +1,9 @@
-//! Peers that are away: what they held when they left, so that this node can tell what they miss.
+//! Last known state of disconnected peers, from which this node computes their lag.
 //!
-//! A session may keep no vector of a scope that both sides hold alike. When it ends, this module writes that down. It
-//! does so at once for a site, which wants a few scopes. A hub wants all scopes, so each is written down with its first
-//! change. What the two still compared counts as not held, unless an earlier session knew better.
+//! A session may keep no version vector for a scope that is in sync, so this module records one when the session ends.
+//! It does so at once for a site, which has few scopes. For a hub, which has all of them, it records each scope lazily
+//! at its first change. A scope whose comparison was unfinished counts as empty at the peer, unless an earlier session
+//! knew more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::proto::session::Session;
 use crate::proto::session::scopes::Known;
 use crate::proto::this_node::ThisNode;
 
-/// A peer whose session has ended.
+/// What is remembered of a peer after its session ended.
 #[derive(Debug, Clone)]
 pub(crate) struct Gone {
     pub(crate) peer: PeerInfo,
@@ -34,36 +35,36 @@ pub(crate) struct Gone {
     pub(crate) known: BTreeMap<Scope, Known>,
 }
 
-/// The peers that are away. A peer that has returned keeps its entry until its next session ends.
+/// The peers whose last session has ended. A reconnected peer keeps its entry until its next session ends.
 #[derive(Debug, Default)]
 pub(crate) struct Away {
     peers: BTreeMap<PeerId, Gone>,
-    /// Hubs, which miss every change.
+    /// Disconnected hubs, which miss every change.
     hubs: BTreeSet<PeerId>,
-    /// Peers that left before anything could be compared with them.
+    /// Peers that disconnected before any scope could be compared.
     unknown: BTreeSet<PeerId>,
 }
 
-/// Who is away.
+/// Lookups.
 impl Away {
     pub(crate) fn get(&self, id: PeerId) -> Option<&Gone> {
         self.peers.get(&id)
     }
 
-    /// Lists the peers without a session.
+    /// Iterates over the remembered peers that have no session now.
     pub(crate) fn without(&self, sessions: &Sessions) -> impl Iterator<Item = &Gone> {
         self.peers.values().filter(|gone| !sessions.has_key(gone.peer.key))
     }
 
-    /// Tells whether a peer may miss a change.
+    /// Returns whether any peer is remembered, and so may miss a change.
     pub(crate) fn is_missed(&self) -> bool {
         !self.peers.is_empty()
     }
 }
 
-/// Leaving.
+/// Recording the end of a session.
 impl Away {
-    /// Keeps what is known of a peer whose session ended.
+    /// Records the last known state of a peer whose session ended, evicting the oldest entry at the limit.
     pub(crate) fn remember(
         &mut self,
         session: Session,
@@ -77,7 +78,8 @@ impl Away {
             let oldest = self.peers.iter().min_by_key(|(_, gone)| gone.since_ms).map(|(id, _)| *id);
             oldest.map(|id| self.peers.remove(&id));
         }
-        // The transport keeps the session of a dead run for a while. That session tells nothing of a later run.
+        // A crashed process's session lingers until the transport times out. It must not overwrite a later session's
+        // state.
         if let Some(later) = before.take_if(|before| before.began_ms > session.since_ms) {
             self.peers.insert(id, later);
             return;
@@ -91,14 +93,14 @@ impl Away {
         let was_cut = *reason == Reason::Cut || session.is_cut_by_peer;
         let reason = reason.to_string();
         let (interest, known) = match before {
-            // A session that was refused or broke before the peer had greeted tells nothing new of what it holds.
+            // A session that ended before the handshake has no new information on what the peer stores.
             Some(before) if !session.is_live() => (before.interest, before.known),
             before => (session.interest().cloned(), self.last_known(session, before, node, holdings)),
         };
         self.peers.insert(id, Gone { peer, began_ms, since_ms, heard_ms, reason, was_cut, interest, known });
     }
 
-    /// Says what a peer holds as far as its last session told.
+    /// Returns the peer's version vectors by scope, as far as its last session established them.
     fn last_known(
         &mut self,
         session: Session,
@@ -106,7 +108,7 @@ impl Away {
         node: &ThisNode,
         holdings: &OwnHoldings,
     ) -> BTreeMap<Scope, Known> {
-        // Two hubs list none: their scopes are written down as they change.
+        // Between two hubs this list is empty: their scopes are recorded lazily as they change.
         let listed = session.interest().into_iter().chain([&node.config.interest]).flat_map(Interest::listed);
         let equal: Vec<Scope> = listed.filter(|scope| session.shares(scope, node)).cloned().collect();
         let is_unknown = !session.is_live() || session.is_unknown(node.now_ms);
@@ -130,8 +132,8 @@ impl Away {
         known
     }
 
-    /// Counts all that this node holds as missed by peers of which it knows nothing. A site misses no applications
-    /// then, as this node does not know which ones it wants.
+    /// Treats peers of unknown state as lacking everything that this node stores for them. Catalog scopes are excluded
+    /// for a site, because its apps are unknown.
     pub(crate) fn settle_unknown(&mut self, holdings: &mut OwnHoldings, node: &ThisNode, replica: &Replica) {
         while let Some(id) = self.unknown.pop_first() {
             let Some(gone) = self.peers.get_mut(&id) else { continue };
@@ -148,18 +150,19 @@ impl Away {
     }
 }
 
-/// What peers miss.
+/// Tracking of missed changes.
 impl Away {
-    /// Writes down what hubs that are away held of a scope, before its first change since they left.
+    /// Records `before` as the version vector of each disconnected hub, at a scope's first change since it
+    /// disconnected.
     pub(crate) fn note_missed(&mut self, scope: &Scope, before: &Arc<Vector>, sessions: &Sessions) {
         let peers = &mut self.peers;
         let unknown = &self.unknown;
         self.hubs.retain(|id| {
             let Some(gone) = peers.get_mut(id) else { return false };
-            // The transport keeps a session of a dead run for a while. That one began before the last one.
+            // Ignore a lingering session of a crashed process, which began before the remembered one.
             let is_newer = |session: &Session| session.is_live() && session.since_ms >= gone.began_ms;
             let is_back = sessions.with_key(id.0).any(is_newer);
-            // A hub of which nothing is known misses more than this change: see `settle_unknown`.
+            // A hub of unknown state misses more than this change: see `mark_unknown_as_empty`.
             if !is_back && !unknown.contains(id) {
                 let held = || Known { acked: before.clone(), held: before.clone() };
                 gone.known.entry(scope.clone()).or_insert_with(held);
@@ -168,7 +171,7 @@ impl Away {
         });
     }
 
-    /// Forgets what peers held whose keys do not count any more: they miss nothing.
+    /// Drops the version vectors of revoked peers, so that they are not reported as lagging.
     pub(crate) fn forget_revoked(&mut self, replica: &Replica) {
         for (id, gone) in self.peers.iter_mut().filter(|(_, gone)| !gone.known.is_empty()) {
             if why_revoked(&gone.peer, replica).is_some() {

@@ -1,7 +1,7 @@
-//! Where an event is on its way to each peer, and how far behind a peer is.
+//! Delivery status of an event for each peer, and the size of a peer's backlog.
 //!
-//! The engine reads all of this off its sessions, and keeps nothing for it. It answers for its own peers. What other
-//! hubs say of theirs takes an [inquiry](super::inquiry).
+//! The engine derives all of this from its sessions and keeps no extra state. It covers this node's own peers; those of
+//! other hubs need a [query](super::inquiry).
 
 use std::collections::BTreeMap;
 
@@ -20,12 +20,12 @@ use crate::proto::interest::{Interest, PeerId, PeerKind};
 use crate::proto::session::Session;
 use crate::proto::session::scopes::Known;
 
-/// Most bytes of log that are read to measure how far behind one peer is.
+/// Maximum number of log bytes read to measure one peer's backlog.
 pub const BACKLOG_BYTES_MAX: u64 = 1 << 20;
-/// About as many bytes of log are read at a time.
+/// Approximate number of log bytes per read.
 const BACKLOG_READ_BYTES: usize = 64 << 10;
 
-/// A peer as far as deliveries are concerned: its session, or what the engine remembers of the last one.
+/// A view of a peer for delivery tracking: its session, or the remembered state of its last one.
 pub(crate) struct Standing<'a> {
     pub(crate) key: Author,
     pub(crate) peer: &'a PeerKind,
@@ -33,17 +33,17 @@ pub(crate) struct Standing<'a> {
     gone: Option<&'a Gone>,
 }
 
-/// Finding peers.
+/// Lookups.
 impl<'a> Standing<'a> {
-    /// Lists every peer once, connected or remembered. Of two sessions with one key the newer counts. The other is most
-    /// likely that of a run that died, and lasts until the transport gives it up.
+    /// Iterates over every peer once, connected or remembered. Of two sessions with one key the newer is used, because
+    /// the older most likely belongs to a crashed process and has not timed out yet.
     pub(crate) fn all(sessions: &'a Sessions, away: &'a Away) -> impl Iterator<Item = Self> {
         let newest: BTreeMap<Author, &Session> =
             sessions.values().map(|session| (session.peer.key, session)).collect();
         newest.into_values().map(Self::of_session).chain(away.without(sessions).map(Self::of_gone))
     }
 
-    /// Finds one peer.
+    /// Returns the view of the peer with this key, if it is connected or remembered.
     pub(crate) fn find(key: Author, sessions: &'a Sessions, away: &'a Away) -> Option<Self> {
         let session = sessions.with_key(key).last();
         session.map(Self::of_session).or_else(|| away.get(PeerId(key)).map(Self::of_gone))
@@ -58,9 +58,10 @@ impl<'a> Standing<'a> {
     }
 }
 
-/// What a peer wants and holds.
+/// The peer's interest and acknowledged events.
 impl<'a> Standing<'a> {
-    /// Tells whether the peer wants a scope and may hold it. One that has not greeted is taken to want it.
+    /// Returns whether a scope is in the peer's interest and it may replicate it. Before the handshake, interest is
+    /// assumed.
     pub(crate) fn wants(&self, scope: &Scope) -> bool {
         let interest = match (self.session, self.gone) {
             (Some(session), _) => session.interest(),
@@ -72,8 +73,8 @@ impl<'a> Standing<'a> {
             && interest.is_none_or(|interest: &Interest| interest.contains(scope))
     }
 
-    /// Tells whether the peer has said that it durably holds an event. If it said nothing of a scope since the two
-    /// sides were compared, it holds what this node holds.
+    /// Returns whether the peer has acknowledged an event as durable. If a compared scope has no recorded version
+    /// vector, the peer is assumed to be at `own`.
     pub(crate) fn holds(&self, place: &EventPlace, own: &Vector) -> bool {
         match (self.known(&place.scope), self.session) {
             (Some(known), _) => known.acked.covers(&place.chain, place.seq),
@@ -96,9 +97,10 @@ impl<'a> Standing<'a> {
     }
 }
 
-/// Deliveries.
+/// Delivery status.
 impl Standing<'_> {
-    /// Tells how an event stands with the peer. `exactly` gives the replica whose log to read for what waits before it.
+    /// Returns the delivery status of an event for this peer. If `exactly` is given, reads that replica's log to
+    /// measure the backlog ahead of the event.
     pub(crate) fn delivery(
         &self,
         (place, own): (&EventPlace, &Vector),
@@ -124,7 +126,7 @@ impl Standing<'_> {
         })
     }
 
-    /// Tells where one event is on its way to the peer. Only this function decides that.
+    /// Classifies an event's delivery to the peer. This is the only place that decides it.
     fn delivery_of(&self, place: &EventPlace, own: &Vector, now_ms: u64) -> Delivery {
         if !self.wants(&place.scope) {
             return Delivery::OutsideInterest;
@@ -156,8 +158,8 @@ impl Standing<'_> {
     }
 }
 
-/// What the log of a scope holds that `acked` does not, up to an event if one is given. Reads about
-/// `bytes_max` at most.
+/// Measures the events in a scope's log that `acked` does not cover, up to `until` if given. Reads at most about
+/// `bytes_max`.
 pub(crate) fn backlog(
     replica: &Replica,
     scope: &Scope,
@@ -194,7 +196,7 @@ pub(crate) fn backlog(
     }
 }
 
-/// When the first event of an entry after a place in its chain was written.
+/// Returns the timestamp of the first event in a log entry whose sequence number is above `after_seq`.
 fn written_ms(replica: &Replica, entry: &Entry, after_seq: u64) -> Option<u64> {
     let Ok(Record::Group(group)) = Record::decode(replica.fleet(), &entry.bytes) else { return None };
     let mut events = group.events().filter(|event| event.header().author_seq > after_seq);

@@ -1,4 +1,4 @@
-//! The end of sessions: who decides it, and which parts of the engine hear of it.
+//! Session teardown: the reasons for ending sessions, and the cleanup of each component.
 
 use driftless_core::capability::Capability;
 use driftless_core::ids::Author;
@@ -15,37 +15,37 @@ use crate::proto::reason::{Fault, Reason};
 use crate::proto::session::Session;
 use crate::proto::status::CutTarget;
 
-/// Ends for which the shell asks.
+/// Teardown requested by the caller.
 impl Engine {
     /// Ends all sessions because the node stops.
     pub fn stop(&mut self, out: &mut Vec<Output>) {
         self.end_all(&Reason::Stopping, out);
     }
 
-    /// Ends all sessions because the replica takes no events for want of room. The engine refuses new ones until it
-    /// does.
+    /// Ends all sessions because the disk is too full to accept events. The engine refuses new ones until space is
+    /// available.
     pub fn end_without_room(&mut self, out: &mut Vec<Output>) {
         self.end_all(&Reason::NoRoom, out);
     }
 
-    /// Ends all sessions for a reason.
+    /// Ends all sessions with the given reason.
     pub fn end_all(&mut self, reason: &Reason, out: &mut Vec<Output>) {
         self.end_those(|_| Some(reason.clone()), out);
     }
 
-    /// Records the [code](Reason::code) and text with which the peer closed a session, before the session is forgotten.
+    /// Records the [code](Reason::code) and text with which the peer closed a session, before the session is removed.
     ///
-    /// The engine calls this for a `Bye`. A shell calls it before [`Input::Closed`](crate::proto::Input::Closed) if
-    /// its transport carries a close code, since a refusal sends no `Bye`.
+    /// The engine calls this for a `Bye`. A transport that carries close codes calls it before
+    /// [`EngineInput::Closed`](crate::proto::Input::Closed), since a refusal sends no `Bye`.
     pub fn note_peer_close(&mut self, id: SessionId, code: u32, text: &str) {
         let Some(session) = self.sessions.get_mut(id) else { return };
         let is_older = !session.supports(Capability::CompleteStates);
         session.is_cut_by_peer = code == Reason::Cut.code() || (is_older && Reason::is_legacy_cut(text));
     }
 
-    /// Returns whether a peer has ended a session because this node's key is revoked, since the last call.
+    /// Returns whether, since the last call, a peer has ended a session on the grounds that this node's key is revoked.
     ///
-    /// This is the peer's claim, and no proof.
+    /// This is the peer's unverified claim.
     pub fn take_revocation_claim(&mut self) -> bool {
         std::mem::take(&mut self.has_revocation_claim)
     }
@@ -55,17 +55,17 @@ impl Engine {
         self.end(id, Reason::Moved, out);
     }
 
-    /// Ends a session because the hub that signed the peer's certificate was revoked. An enrolled peer keeps its
-    /// session.
+    /// Ends a session because the hub that issued the peer's certificate was revoked. A peer with a valid enrolment
+    /// keeps its session.
     pub fn end_unvouched(&mut self, id: SessionId, replica: &Replica, out: &mut Vec<Output>) {
         if self.sessions.get(&id).is_some_and(|session| !is_enrolled(&session.peer, replica)) {
             self.end(id, Reason::Unvouched, out);
         }
     }
 
-    /// Tells why there can be no session with a peer, and notes that as a refusal. Returns `None` if there can be one.
+    /// Checks a peer's key, and returns and logs the reason to refuse it, or `None` if it may connect.
     ///
-    /// `is_vouched` says that the signer of the peer's certificate was not revoked.
+    /// `is_vouched` must be false if the issuer of the peer's certificate was revoked.
     pub fn refusal(
         &mut self,
         now_ms: u64,
@@ -76,8 +76,8 @@ impl Engine {
         self.gate.check_key(now_ms, peer, is_vouched, replica)
     }
 
-    /// Cuts links on behalf of an operator. Their sessions end, and the engine refuses new ones until `until_ms` or
-    /// [`Engine::heal`].
+    /// Cuts links at an operator's request, as a deliberate partition. Their sessions end, and the engine refuses new
+    /// ones until `until_ms` or [`SyncEngine::heal`].
     pub fn cut(&mut self, target: CutTarget, until_ms: Option<u64>, out: &mut Vec<Output>) {
         self.gate.cut(target, until_ms);
         let cut = self.sessions.ids_of(|session| self.is_cut(&session.peer.kind));
@@ -90,15 +90,16 @@ impl Engine {
     }
 }
 
-/// Ends that follow from inputs.
+/// Teardown triggered by inputs.
 impl Engine {
-    /// Ends the sessions of keys that do not count any more.
+    /// Ends the sessions of revoked and decommissioned peers.
     pub(super) fn end_revoked(&mut self, replica: &Replica, out: &mut Vec<Output>) {
         self.end_those(|session| why_revoked(&session.peer, replica), out);
         self.away.forget_revoked(replica);
     }
 
-    /// Ends the sessions that are about to send a trimmed scope to a peer that would take its gaps for a violation.
+    /// Ends the sessions that are about to send a trimmed scope to an older peer, which would treat its gaps as a
+    /// protocol violation.
     pub(super) fn end_without_retention(&mut self, replica: &Replica, out: &mut Vec<Output>) {
         let capability = Capability::Retention;
         for scope in replica.trimmed_scopes() {
@@ -112,14 +113,15 @@ impl Engine {
         }
     }
 
-    /// Ends each session for which there is a reason.
+    /// Ends each session for which `why` returns a reason.
     fn end_those(&mut self, why: impl Fn(&Session) -> Option<Reason>, out: &mut Vec<Output>) {
         let ended = self.sessions.iter().filter_map(|(id, session)| Some((id, why(session)?)));
         let ended: Vec<(SessionId, Reason)> = ended.collect();
         ended.into_iter().for_each(|(id, reason)| self.end(id, reason, out));
     }
 
-    /// Ends a session for cause, or passes a failing disk on.
+    /// Handles the result of processing a session's input: ends the session on a fault of the peer, and propagates
+    /// store errors.
     pub(super) fn conclude(
         &mut self,
         id: SessionId,
@@ -136,7 +138,7 @@ impl Engine {
         }
     }
 
-    /// Says farewell, closes and forgets a session.
+    /// Sends `Bye` unless the peer closed first, removes the session, and asks the transport to close it.
     pub(super) fn end(&mut self, id: SessionId, reason: Reason, out: &mut Vec<Output>) {
         let Some(session) = self.sessions.get_mut(id) else { return };
         let code = reason.code();
@@ -149,7 +151,8 @@ impl Engine {
         out.push(Output::Close { session: id, code, reason: text });
     }
 
-    /// Removes a session and remembers why it ended. Its peer had been silent for `silent_ms`.
+    /// Removes a session from all components and records why it ended. `silent_ms` is the time since the peer was last
+    /// seen.
     pub(super) fn forget(&mut self, id: SessionId, reason: &Reason, silent_ms: u64, out: &mut Vec<Output>) {
         let Some(session) = self.sessions.remove(id) else { return };
         self.intake.forget(id);
@@ -169,8 +172,8 @@ impl Engine {
         self.end_unheard_runs(key, out);
     }
 
-    /// Ends the sessions with a hub whose copy has gone. This node knows only the leases of the copy, and a new session
-    /// brings the right ones.
+    /// Ends the remaining sessions with a hub after its clone disconnected. This node knows only the clone's leases,
+    /// and a new session brings the right ones.
     fn end_unheard_runs(&mut self, key: Author, out: &mut Vec<Output>) {
         let Some(boot) = self.presence.boot_of(PeerId(key)).filter(|_| self.node.is_hub()) else { return };
         let live = || self.sessions.with_key(key).filter(|session| session.is_live());
@@ -180,12 +183,12 @@ impl Engine {
         }
     }
 
-    /// Follows a change in the live sessions with a key.
+    /// Updates the duplicate-key detection after a session with `key` began or ended.
     pub(super) fn runs_changed(&mut self, key: Author) {
         self.conditions.runs_changed(key, self.sessions.second_run_ms(key), &self.node);
     }
 
-    /// Has other hubs hear of a change in the leases of sites, if there is one.
+    /// Schedules a presence update for the other hubs if `is_changed`.
     pub(super) fn presence_changed(&mut self, is_changed: bool) {
         if is_changed && self.node.is_hub() {
             let at_ms = self.node.now_ms + self.node.limits().presence_ms;

@@ -1,10 +1,9 @@
-//! Comparing one scope after the other with a peer, until each side has what the other held.
+//! Anti-entropy with one peer: compares scopes one by one, and queues the events that the peer lacks.
 //!
-//! Comparing ends with a vector of the peer for each scope that differs. Equal scopes cost a session no vector of its
-//! own. Once it is live, this node pushes each commit, and a peer that lacks what comes before asks for it.
+//! A comparison ends with the peer's version vector for each scope that differs. Equal scopes need no per-session
+//! vector. Once the session is live, this node pushes each commit, and a peer that lacks dependencies requests them.
 //!
-//! [`OwnHoldings`] says what this node holds, and [`Sender`] sends events. Only this module makes one follow from the
-//! other.
+//! [`LocalVectors`] tracks what this node stores, and [`EventSender`] sends events. Only this module connects the two.
 
 mod behind;
 pub(super) mod finding;
@@ -34,27 +33,27 @@ use crate::proto::session::{Phase, Session};
 use crate::proto::status::Counters;
 use crate::proto::this_node::{SCHEMA_VERSIONS, ThisNode};
 
-/// Most scopes of one session that may differ.
+/// Maximum number of differing scopes per session.
 const DIFFERING_MAX: usize = 65_536;
-/// Most vectors of one session that are asked for at a time.
+/// Maximum number of outstanding version vector requests per session.
 const AWAITING_MAX: usize = 64;
 
-/// What this node holds and sends.
+/// The anti-entropy state of a node: its own version vectors and its event sender.
 pub(crate) struct Exchange {
     pub(super) holdings: OwnHoldings,
     pub(super) sender: Sender,
-    /// How often this node asked a peer to start a scope again.
+    /// Number of times this node asked a peer to resend a scope.
     restarts: u64,
 }
 
-/// What this node owes a peer for its vector of a scope.
+/// The reply that a peer's version vector requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Due {
-    /// Nothing.
+    /// No reply.
     Nothing,
-    /// The word that this node holds all that the peer holds.
+    /// A confirmation that this node stores everything in the peer's version vector.
     Covered,
-    /// This node's vector.
+    /// This node's version vector.
     Vector,
 }
 
@@ -68,9 +67,10 @@ impl Exchange {
     }
 }
 
-/// Greeting.
+/// Handshake.
 impl Exchange {
-    /// Sends `Hello`. The acceptor knows what the dialler listed, and answers for that.
+    /// Sends `Hello`. An acceptor passes the dialler's interest as `peer`; if it replicates everything, it sends
+    /// digests for those scopes.
     pub(crate) fn greet(
         &mut self,
         session: &mut Session,
@@ -117,7 +117,7 @@ impl Exchange {
         }
     }
 
-    /// Compares what the peer's `Hello` says with what this node holds. `listed` is what this node said that it wants.
+    /// Compares the digests in the peer's `Hello` with this node's. `listed` is the interest that this node advertised.
     pub(crate) fn compare(
         &mut self,
         session: &mut Session,
@@ -151,7 +151,7 @@ impl Exchange {
             let said = session.scopes.said(scope).cloned();
             self.compare_scope(session, scope, (said, held), node, replica, out)?;
         }
-        // Of what else was listed here the peer has nothing to say.
+        // The peer will not reply about the other scopes that this node listed.
         listed
             .listed()
             .filter(|scope| !listing.contains(scope))
@@ -160,13 +160,13 @@ impl Exchange {
     }
 }
 
-/// Comparing one scope.
+/// Comparison of one scope.
 impl Exchange {
-    /// Settles a scope that is equal on both sides. If one side has only fallen behind, the other sends the rest: see
-    /// [`behind`]. Otherwise the two exchange vectors.
+    /// Compares one scope by digest. If equal, marks it in sync. If one side is strictly behind, the other sends the
+    /// rest: see [`fast_forward`]. Otherwise the two exchange version vectors.
     ///
-    /// `said` is what the peer heard of this side and compares with `theirs`, if it does. Both decide by that, and not
-    /// by what they hold by now. So each knows who speaks next.
+    /// `advertised` is the version vector whose digest the peer received and compares with `theirs`, if it does. Both
+    /// sides decide by the advertised states rather than their current ones, so they agree on who sends next.
     pub(crate) fn compare_scope(
         &mut self,
         session: &mut Session,
@@ -209,7 +209,7 @@ impl Exchange {
             session.scopes.turn_to(scope, Stage::Expected(tag(scope)));
             return Ok(());
         }
-        // No watermark covers entries, so only a vector tells a site's node when it has caught up on them.
+        // No watermark covers entries, so a site's node needs the version vector to know when it has caught up on them.
         let needs_vector = !session.is_hub() && matches!(scope.kind(), ScopeKind::Entries { .. });
         if ours.events > theirs.events && !needs_vector && self.send_rest(session, scope, theirs, replica)? {
             session.answer_covered(scope, node);
@@ -223,7 +223,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Exchanges vectors of scopes that differ, a few at a time.
+    /// Starts the version vector exchange for waiting scopes, up to the limit of outstanding requests.
     pub(crate) fn ask_for_vectors(
         &mut self,
         session: &mut Session,
@@ -236,8 +236,8 @@ impl Exchange {
         session.say_what_was_found(out);
     }
 
-    /// Takes the peer's vector of a scope, and has what the peer lacks sent. Returns what this node owes the peer for
-    /// it.
+    /// Handles the peer's version vector of a scope, and queues the events that it lacks. Returns the reply that is
+    /// due.
     pub(crate) fn take_vector(
         &mut self,
         session: &mut Session,
@@ -249,14 +249,16 @@ impl Exchange {
         let own = self.holdings.vector(scope, replica);
         let told = session.scopes.take_told(scope);
         session.scopes.note_mistaken(scope);
-        // This node promised the peer a vector whose turn has not come. What follows settles the scope here.
+        // The peer may be waiting for a version vector that is still queued here. The code below completes the
+        // comparison, so it must be sent as the reply.
         let stage = session.scopes.stage(scope);
         let is_promised = stage == Stage::Waiting;
         let is_listed = match &mut session.finding {
             Some(Finding::Listing { offered, .. }) => offered.remove(scope).is_some(),
             _ => false,
         };
-        // A vector costs a search of the log. The first of each scope, and what was offered or asked for, is free.
+        // Each version vector costs a log search, which is rate-limited. A scope's first, and those offered or
+        // requested, are exempt.
         let is_free = match ask {
             Ask::Restart => session.scopes.take_offer(scope),
             Ask::Reply | Ask::Nothing => {
@@ -269,13 +271,14 @@ impl Exchange {
         let covered = vector
             .iter()
             .all(|(chain, head)| own.head(&chain).is_some_and(|own| own == head || own.seq > head.seq));
-        // What a site claims to hold and this node does not know is not remembered: it could be anything.
+        // Drop a site's claims about chains unknown here: they cannot be verified and could be arbitrarily many.
         let vector = if session.is_hub() {
             vector
         } else {
             vector.iter().filter(|(chain, _)| own.head(chain).is_some()).collect()
         };
-        // A hub does not announce again what its vector shows. It sends that only in answer to a vector of this node.
+        // A hub does not announce what its version vector already showed, and sends those events only in reply to a
+        // vector, so schedule a fetch.
         let is_unasked = ask == Ask::Restart || (ask == Ask::Nothing && !told);
         let must_fetch =
             is_unasked && node.is_hub() && session.is_hub() && session.scopes.has_more(scope, &vector, &own);
@@ -284,16 +287,16 @@ impl Exchange {
             gossip::fetch_later(session, scope.clone(), node)?;
         }
         Ok(match ask {
-            // The vector says nothing new: the peer gets what it lacks, and no vector.
+            // The peer has nothing new: it gets the missing events and a confirmation instead of a version vector.
             Ask::Reply if !told && covered => Due::Covered,
             Ask::Reply if !told => Due::Vector,
-            // The peer did not wait for the vector that this node promised.
+            // The peer did not wait for this node's queued version vector.
             Ask::Restart | Ask::Nothing if is_promised => Due::Vector,
             Ask::Restart | Ask::Reply | Ask::Nothing => Due::Nothing,
         })
     }
 
-    /// Gives a peer what this node owes it for its vector of a scope.
+    /// Sends the reply that a peer's version vector requires, and continues with the next waiting scopes.
     pub(crate) fn answer_vector(
         &mut self,
         session: &mut Session,
@@ -310,7 +313,7 @@ impl Exchange {
         self.ask_for_vectors(session, replica, out);
     }
 
-    /// Takes the peer's word that it holds all that this node told it to hold.
+    /// Handles the peer's confirmation that it stores everything that this node advertised for a scope.
     pub(crate) fn covers(
         &mut self,
         session: &mut Session,
@@ -323,7 +326,7 @@ impl Exchange {
             return session.outside(scope);
         }
         let Some(covered) = session.scopes.take_answered(scope) else {
-            // A vector of the peer has crossed with what this answers, and has settled the scope.
+            // A version vector from the peer crossed with the advertisement, and has already completed the comparison.
             return Ok(());
         };
         self.catch_up(session, scope, Arc::unwrap_or_clone(covered), replica)?;
@@ -331,7 +334,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Takes what a peer holds of a scope for certain, and has the rest sent.
+    /// Records `vector` as the peer's state of a scope, and queues all events beyond it.
     pub(crate) fn catch_up(
         &mut self,
         session: &mut Session,
@@ -347,7 +350,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Does the same if this node knows the position in the log after which the rest stands.
+    /// Does the same as `catch_up` when the log position to resume from is already known.
     fn send_after(&mut self, session: &mut Session, scope: &Scope, held: Earlier, replica: &Replica) {
         self.sender.note_search();
         let own = self.holdings.vector(scope, replica);

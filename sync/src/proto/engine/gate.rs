@@ -1,8 +1,8 @@
-//! Who may have a session, and what this node has refused.
+//! Admission control for sessions, and the log of refusals.
 //!
-//! The fleet's documents, an operator's cuts, and the allowances of sites decide. The documents come first: only if
-//! they do not name a peer does its certificate count. Then it matters whether the hub that signed it was revoked. The
-//! shell knows which hub that was.
+//! The decision depends on the fleet's documents, operators' link cuts and the sites' quotas. The documents take
+//! precedence: a peer's certificate matters only if they do not enrol it. It is then refused if the issuing hub was
+//! revoked, which the transport determines.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use crate::proto::refusals::RefusedLog;
 use crate::proto::status::CutTarget;
 use crate::proto::this_node::ThisNode;
 
-/// Decides who may have a session, and keeps a record of refusals.
+/// Admission control for sessions, with a log of refusals.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
-    /// The operator's cuts, and when they end.
+    /// Links that an operator has cut, each with its expiry if it has one.
     cuts: BTreeMap<CutTarget, Option<u64>>,
     allowances: Allowances,
     refused: RefusedLog,
@@ -27,7 +27,7 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// Tells why a peer can have no session now, if it can have none. `sessions` counts those that there are.
+    /// Returns the reason to refuse a new session with a peer, if any. `sessions` is the current number of sessions.
     pub(crate) fn refusal(
         &self,
         peer: &PeerInfo,
@@ -49,8 +49,8 @@ impl Gate {
         }
     }
 
-    /// Tells why a peer's key does not count, and notes that as a refusal. `is_vouched` says that no one revoked the
-    /// signer of the peer's certificate.
+    /// Returns the reason to reject a peer's key, if any, and logs it as a refusal. `is_vouched` is false if the issuer
+    /// of the peer's certificate was revoked.
     pub(crate) fn check_key(
         &mut self,
         now_ms: u64,
@@ -64,18 +64,18 @@ impl Gate {
         Some(reason)
     }
 
-    /// Takes note of what a peer left behind. Returns an error if that is more than it may.
+    /// Charges `bytes` to a peer's ingest quota. Fails if the quota is exceeded.
     pub(crate) fn spend(&mut self, peer: &PeerInfo, bytes: u64, node: &ThisNode) -> Result<(), Reason> {
         self.allowances.spend(peer, bytes, node.now_ms, node.limits())
     }
 
-    /// Forgets the allowances that are whole again.
+    /// Drops the quota entries that have fully recovered.
     pub(crate) fn sweep(&mut self, node: &ThisNode) {
         self.allowances.sweep(node.now_ms, node.limits());
     }
 }
 
-/// Cuts.
+/// Link cuts by operators.
 impl Gate {
     pub(crate) fn cut(&mut self, target: CutTarget, until_ms: Option<u64>) {
         self.cuts.insert(target, until_ms);
@@ -93,7 +93,7 @@ impl Gate {
         self.cuts.iter().map(|(target, until_ms)| (target, *until_ms))
     }
 
-    /// Tells whether an operator has cut the link to a peer.
+    /// Returns whether an operator has cut the link to a peer.
     pub(crate) fn is_cut(&self, peer: &PeerKind, now_ms: u64) -> bool {
         let in_force = self.cuts.iter().filter(|(_, until_ms)| until_ms.is_none_or(|until| until > now_ms));
         in_force.into_iter().any(|(target, _)| match target {
@@ -102,18 +102,18 @@ impl Gate {
         })
     }
 
-    /// Lifts the cuts that have ended.
+    /// Removes the cuts that have expired.
     pub(crate) fn end_cuts(&mut self, now_ms: u64) {
         self.cuts.retain(|_, until_ms| until_ms.is_none_or(|until_ms| until_ms > now_ms));
     }
 
-    /// Tells when the next cut ends.
+    /// Returns when the next cut expires.
     pub(crate) fn next_timeout(&self) -> Option<u64> {
         self.cuts.values().copied().flatten().min()
     }
 }
 
-/// Refusals.
+/// The refusal log.
 impl Gate {
     pub(crate) fn refused(&self) -> &RefusedLog {
         &self.refused
@@ -123,19 +123,20 @@ impl Gate {
         self.violations
     }
 
-    /// Notes the events of a peer that the replica refused.
+    /// Logs the events of a peer that the replica rejected.
     pub(crate) fn note_events(&mut self, peer: &PeerInfo, refused: &[Refusal], node: &ThisNode) {
         refused.iter().for_each(|refusal| self.refused.note_event(node.now_ms, peer, refusal));
     }
 
-    /// Notes that this node ends a session.
+    /// Logs the end of a session, and counts it if it is a protocol violation.
     pub(crate) fn note_end(&mut self, peer: &PeerInfo, reason: &Reason, now_ms: u64) {
         self.refused.note_end(now_ms, peer, reason);
         self.violations += u64::from(matches!(reason, Reason::Violation(_)));
     }
 }
 
-/// Tells why a peer's key does not count, if the fleet's documents say so.
+/// Returns why the fleet's documents invalidate a peer's key, if they do: revocation, decommissioning, or a revoked
+/// enroller.
 pub(crate) fn why_revoked(peer: &PeerInfo, replica: &Replica) -> Option<Reason> {
     let authority = replica.authority();
     let is_ended = || peer.kind.own_scope().is_some_and(|scope| authority.is_ended(&peer.key, &scope));
@@ -146,7 +147,7 @@ pub(crate) fn why_revoked(peer: &PeerInfo, replica: &Replica) -> Option<Reason> 
     }
 }
 
-/// Tells whether the fleet's documents name a peer's key for the role that its certificate names.
+/// Returns whether a peer's key has a valid enrolment for the role and name in its certificate.
 pub(crate) fn is_enrolled(peer: &PeerInfo, replica: &Replica) -> bool {
     replica.authority().counted(&peer.key).any(|enrolment| match (enrolment, &peer.kind) {
         (Enrolment::Hub { name }, PeerKind::Hub { name: own, .. }) => name == own,

@@ -1,8 +1,8 @@
-//! Inquiries: hubs ask each other how far events have come when a client wants to know.
+//! Queries between hubs about how far events have propagated, made on a client's request.
 //!
-//! Each hub knows its own peers. A hub that is asked about the whole fleet asks the others over the sessions that they
-//! have anyway. The engine reads each answer off its state at once, so nothing queues, and an idle fleet asks nothing.
-//! Answers are pages of bounded size, and the next question goes on after the last entry. Only hubs ask and are asked.
+//! Each hub knows only its own peers, so it queries the other hubs over their existing sessions. The engine answers
+//! immediately from its state, so nothing queues and an idle fleet sends no queries. Responses are bounded pages, and
+//! the next query continues after the last entry. Only hubs send and answer queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,36 +21,36 @@ use crate::proto::frame::inquiry::{
 use crate::proto::interest::{PeerInfo, PeerKind, SessionId};
 use crate::proto::output::Output;
 
-/// Up to so many peers, deliveries are told with the bytes that they wait behind.
+/// Maximum number of peers for which a response includes the exact backlog in bytes.
 const EXACT_PEERS_MAX: usize = 16;
 
 impl Engine {
-    /// Tells whether this node is a hub.
+    /// Returns whether this node is a hub.
     pub fn is_hub(&self) -> bool {
         self.node.is_hub()
     }
 
-    /// Lists the hubs that this node can ask.
+    /// Iterates over the connected hubs, which this node can query.
     pub fn hubs_to_ask(&self) -> impl Iterator<Item = (SessionId, &PeerInfo)> {
         self.sessions.hubs().map(|session| (session.id, &session.peer))
     }
 
-    /// Asks a hub. [`Output::Answered`] will carry the number that this returns.
+    /// Sends a query to a hub, and returns the number that [`Output::Answered`] will carry.
     ///
-    /// Returns `None` if the session is none with a hub. So it does if
-    /// [`OPEN_INQUIRIES_MAX`](crate::proto::inquiry::OPEN_INQUIRIES_MAX) inquiries wait there for answers.
+    /// Returns `None` if the session is not with a hub, or already has
+    /// [`OPEN_INQUIRIES_MAX`](crate::proto::inquiry::OPEN_INQUIRIES_MAX) outstanding queries.
     ///
     /// # Panics
-    /// If the question is about more than [`PLACES_MAX`] events.
+    /// If the query covers more than [`PLACES_MAX`] events.
     pub fn inquire(&mut self, id: SessionId, question: Question, out: &mut Vec<Output>) -> Option<u64> {
-        assert!(question.places() <= PLACES_MAX, "a question is about {PLACES_MAX} events at most");
+        assert!(question.places() <= PLACES_MAX, "a query may cover at most {PLACES_MAX} events");
         self.sessions.get_mut(id)?.inquire(question, self.node.now_ms, out)
     }
 
-    /// Gives this node's own answer to a question.
+    /// Answers a query from this node's own state.
     ///
     /// # Panics
-    /// If the question is about more than [`PLACES_MAX`] events.
+    /// If the query covers more than [`PLACES_MAX`] events.
     pub fn answer(&self, question: &Question, replica: &Replica) -> Result<Answer, StoreError> {
         match question {
             Question::Deliveries { place, site, after } => {
@@ -70,17 +70,18 @@ impl Engine {
                 Ok(Answer::Deliveries { peers, more })
             }
             Question::Reach { places, after } => {
-                assert!(places.len() <= PLACES_MAX, "a question is about {PLACES_MAX} events at most");
+                assert!(places.len() <= PLACES_MAX, "a query may cover at most {PLACES_MAX} events");
                 let (sites, more) = reach(self.standings(), places, after, &self.exchange.holdings);
                 Ok(Answer::Reach { sites, more })
             }
         }
     }
 
-    /// Tells how an event stands with each peer that `which` picks, by key. That includes remembered peers.
+    /// Returns the delivery status of an event for each connected or remembered peer that `which` selects, sorted by
+    /// key.
     ///
-    /// With `exact`, this reads the log for what waits before the event. It reads at most [`BACKLOG_BYTES_MAX`] for
-    /// each peer, so it is meant for a handful of them.
+    /// With `exact`, also reads the log to measure the backlog ahead of the event. That reads up to
+    /// [`BACKLOG_BYTES_MAX`] per peer, so use it only for a few peers.
     pub fn deliveries(
         &self,
         place: &EventPlace,
@@ -127,7 +128,7 @@ impl Engine {
     }
 }
 
-/// Tells which sites want and hold which events, for a page of sites.
+/// Returns one page of sites, each with the events that it wants and has acknowledged, and whether more pages follow.
 fn reach<'a>(
     standings: impl Iterator<Item = Standing<'a>>,
     places: &[EventPlace],
@@ -155,7 +156,7 @@ fn reach_of(
     holdings: &OwnHoldings,
 ) -> SiteReach {
     let connected = nodes.iter().any(|node| node.session.is_some());
-    // Nodes that are away speak for a site only while none is here.
+    // Use a site's disconnected nodes only if none of its nodes is connected.
     let nodes = || nodes.iter().filter(|node| node.session.is_some() == connected);
     let mut wants = Bits::default();
     let mut holds = Bits::default();
@@ -178,13 +179,13 @@ fn reach_of(
     SiteReach { site: (site.0.to_owned(), site.1.to_owned()), connected, wants, holds }
 }
 
-/// The events of a question by scope: those that several sites share, and those of one site.
+/// The events of a query by scope, split into shared scopes and those of single sites.
 struct Asked<'a> {
     shared: ByScope<'a>,
     own: ByScope<'a>,
 }
 
-/// Events of a question, each with its place there.
+/// Events of a query by scope, each with its index in the query.
 type ByScope<'a> = BTreeMap<&'a Scope, Vec<(usize, &'a EventPlace)>>;
 
 impl<'a> Asked<'a> {
@@ -198,7 +199,7 @@ impl<'a> Asked<'a> {
         asked
     }
 
-    /// What can concern a site.
+    /// Returns the queried events that can affect a site: those of shared scopes and of its own.
     fn of_site(&self, site: (&str, &str)) -> Vec<(&'a Scope, &[(usize, &'a EventPlace)])> {
         let scope = Scope::site(site.0, site.1);
         let shared = self.shared.iter().map(|(scope, events)| (*scope, events.as_slice()));

@@ -1,4 +1,4 @@
-//! Taking events of peers. The replica stages them, and the peers get their acknowledgement after the next commit.
+//! Receiving events: the replica stages them, and the peers are acknowledged after the next commit.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::proto::session::Session;
 use crate::proto::status::Counters;
 use crate::proto::this_node::ThisNode;
 
-/// Takes events, and knows whom to answer after the next commit.
+/// The receiver of event frames, which tracks the sessions to acknowledge after the next commit.
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
     uncommitted: BTreeSet<SessionId>,
@@ -26,17 +26,17 @@ pub(crate) struct Intake {
 }
 
 impl Intake {
-    /// Lists the sessions whose peers hear from this node after the next commit.
+    /// Returns the sessions that are owed a reply after the next commit.
     pub(crate) fn uncommitted(&self) -> &BTreeSet<SessionId> {
         &self.uncommitted
     }
 
-    /// Takes the sessions whose peers hear from this node now, after a commit.
+    /// Removes and returns the sessions that are owed a reply, once the commit is done.
     pub(crate) fn committed(&mut self) -> BTreeSet<SessionId> {
         std::mem::take(&mut self.uncommitted)
     }
 
-    /// Has a peer hear from this node after the next commit.
+    /// Marks a session as owed a reply after the next commit.
     pub(crate) fn await_commit(&mut self, id: SessionId) {
         self.uncommitted.insert(id);
     }
@@ -50,9 +50,9 @@ impl Intake {
         self.counters
     }
 
-    /// Takes a frame of events. `number` is that of the frame.
+    /// Decodes an event frame and merges it into the replica. `number` is the frame's number.
     ///
-    /// Returns the heads of the chains in it that can be provisional, whether they could be merged or not.
+    /// Returns the heads of its chains that can be provisional, whether or not they were merged.
     pub(crate) fn events(
         &mut self,
         session: &mut Session,
@@ -107,16 +107,17 @@ impl Intake {
         self.uncommitted.insert(session.id);
         let refused: BTreeSet<_> =
             merged.refused.iter().map(|refusal| (refusal.scope.clone(), refusal.chain)).collect();
-        // The peer has heard of known refusals. If this node called the frame incomplete, it would send it for ever.
+        // The peer was already told of known rejections. Reporting the frame as incomplete again would make it resend
+        // forever.
         let is_known = session.scopes.refuse(&refused);
         if merged.wanted.is_empty() && is_known {
-            // What is no member is not remembered of the peer either: it could be anything.
+            // Do not record rejected events as stored by the peer: they are unverified.
             places.retain(|place| !refused.contains(&(place.scope.clone(), place.chain)));
             note_received(session, places, exchange, replica);
             return Ok(heads);
         }
         session.replies.leave_out(number)?;
-        // This node took what else the frame carried, and the peer cannot know.
+        // The peer cannot know which of the frame's events were accepted, so send it the version vectors.
         places.into_iter().for_each(|place| session.replies.tell(place.scope));
         for want in merged.wanted {
             if matches!(want, Want::Enrolment { .. }) {
@@ -130,7 +131,7 @@ impl Intake {
     }
 }
 
-/// Notes that a peer holds what it sent, and what came from hubs.
+/// Records that a peer stores the events that it sent, and which of them came from a hub.
 fn note_received(session: &mut Session, places: Vec<Place>, exchange: &mut Exchange, replica: &Replica) {
     for Place { scope, chain, last_seq } in places {
         let own = exchange.holdings.vector(&scope, replica);
@@ -142,7 +143,7 @@ fn note_received(session: &mut Session, places: Vec<Place>, exchange: &mut Excha
     }
 }
 
-/// Where a record belongs.
+/// The scope, chain and last sequence number of a received record.
 struct Place {
     scope: Scope,
     chain: ChainId,

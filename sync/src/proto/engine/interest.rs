@@ -1,4 +1,4 @@
-//! Changing interest while sessions go on. The nodes synchronise what is added, and forget what is left.
+//! Changes of interest during live sessions: added scopes are synced, and removed ones are evicted.
 
 use driftless_core::name::{Scope, ScopeKind};
 use driftless_core::replica::Replica;
@@ -12,11 +12,11 @@ use crate::proto::output::Output;
 use crate::proto::reason::Fault;
 
 impl Engine {
-    /// Changes what this node wants to hold. The replica forgets the scopes that the node leaves, except for entries. The
-    /// engine synchronises the new ones with every peer that shares them.
+    /// Changes the set of scopes that this node replicates. Removed scopes are deleted from the replica, except scopes
+    /// of entries. Added ones are synced with every peer that shares them.
     ///
     /// # Panics
-    /// If the interest was or becomes everything: a node does not change its role while it runs.
+    /// If the interest changes from or to [`Interest::All`]: a node cannot change its role while it runs.
     pub fn set_interest(
         &mut self,
         now_ms: u64,
@@ -26,7 +26,7 @@ impl Engine {
     ) -> Result<(), StoreError> {
         self.node.advance(now_ms);
         let (Interest::Scopes(old), Interest::Scopes(new)) = (&self.node.config.interest, &interest) else {
-            assert_eq!(self.node.config.interest, interest, "hubs want everything for ever, edges never");
+            assert_eq!(self.node.config.interest, interest, "the interest cannot change from or to all scopes");
             return Ok(());
         };
         let removed: Vec<Scope> = old.difference(new).cloned().collect();
@@ -39,7 +39,7 @@ impl Engine {
             self.sessions.leave(scope);
             self.exchange.holdings.drop_vector(scope);
             self.exchange.sender.leave(scope);
-            // What programs of this node wrote may not have reached any hub yet.
+            // Keep entries: local applications' writes may not have reached any hub yet.
             if !matches!(scope.kind(), ScopeKind::Entries { .. }) {
                 replica.forget(scope)?;
             }
@@ -61,7 +61,7 @@ impl Engine {
         out: &mut Vec<Output>,
     ) {
         let Some(session) = self.sessions.get_mut(id) else { return };
-        // A dialler that has not been greeted yet has told its old interest already. The acceptor has not told any.
+        // Before the handshake completes, a dialler has already sent its old interest, but an acceptor has sent none.
         if !session.is_live() && !session.peer.dialled {
             return;
         }
@@ -78,7 +78,7 @@ impl Engine {
         taken.into_iter().for_each(|scope| self.sessions.subscribe(id, scope));
     }
 
-    /// Takes a change of a peer's interest.
+    /// Handles a change of a peer's interest.
     pub(super) fn interest_changed(
         &mut self,
         id: SessionId,
@@ -94,7 +94,7 @@ impl Engine {
         for (scope, held) in added.iter().filter(|(scope, _)| self.node.wants(scope)) {
             self.sessions.subscribe(id, scope);
             let Some(session) = self.sessions.get_mut(id) else { return Ok(()) };
-            // Whether the peer has heard what is held here, and answers that, is not known.
+            // Pass `None`: it is unknown whether the peer has received this node's digest and will reply to it.
             self.exchange.compare_scope(session, scope, (None, held), &self.node, replica, out)?;
         }
         Ok(())

@@ -1,11 +1,11 @@
-//! Repair: asking peers for what the own store lost.
+//! Repair: re-fetches from peers the events that the local store lost.
 //!
-//! The replica knows what is missing, and with which vector to ask. The answer comes as any other events do. This node
-//! asks one peer at a time, hubs first, and the next one with each call. The shell calls again until nothing is
-//! missing.
+//! The replica knows what is missing, and provides a reduced version vector to request it. The events then arrive as
+//! any others do. Each call asks one peer per scope, rotating through them with hubs first. The caller repeats this
+//! until nothing is missing.
 //!
-//! Such a vector says less than this node holds. So a peer that got it takes this node for behind. The peer hears what
-//! this node holds once nothing of the scope is missing.
+//! A peer that receives the reduced vector considers this node to be behind. It gets the full vector once the scope is
+//! repaired.
 
 use std::collections::BTreeMap;
 
@@ -19,41 +19,42 @@ use crate::proto::interest::SessionId;
 use crate::proto::output::Output;
 use crate::proto::this_node::ThisNode;
 
-/// How often this node asks peers for what is missing of a scope before it takes that for lost. It asks every ten
-/// seconds.
+/// Number of requests for a scope's missing events after which they may be declared lost. Requests are ten seconds
+/// apart.
 const GIVE_UP_AFTER: u32 = 6;
-/// A peer that cannot use what it got demands the scope again. It counts as asked then, but no more often than this.
+/// Minimum interval at which a peer's resend requests count as failed repair attempts. A peer sends them when it cannot
+/// apply what it received.
 const DEMANDS_EVERY_MS: u64 = 10_000;
-/// Most scopes that are asked for in one call: peers search their logs for so many a minute only.
+/// Maximum number of scopes requested in one call, because peers rate-limit log searches.
 const ASKED_AT_ONCE: usize = 64;
 
-/// Searches for what the own store lost, by scope.
+/// Progress of re-fetching the events that the local store lost, by scope.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
     searches: BTreeMap<Scope, Search>,
-    /// How often this node has asked a peer.
+    /// Total number of repair requests sent.
     count: u64,
 }
 
-/// What this node did about what is missing of a scope.
+/// The attempts so far to repair one scope.
 #[derive(Debug, Default)]
 struct Search {
     /// The session that was asked last.
     last: Option<SessionId>,
-    /// How often a peer was asked, or said unasked not to have it.
+    /// Number of repair requests sent, plus resend requests that showed a peer to lack the events too.
     times: u32,
     demanded_ms: Option<u64>,
-    /// When this node last looked, it had asked often enough, and no peer had what is missing.
+    /// Whether, at the last check, the attempts were exhausted and no peer had the missing events.
     is_hopeless: bool,
 }
 
 impl Repair {
-    /// Tells how often this node has asked a peer for what its store lost.
+    /// Returns the total number of repair requests sent.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
-    /// Asks a peer for every scope of which something is missing. Returns how many were asked for.
+    /// Sends a repair request for each scope with missing events, up to the limit per call. Returns the number sent.
     pub(crate) fn ask(
         &mut self,
         sessions: &mut Sessions,
@@ -81,12 +82,12 @@ impl Repair {
         asked
     }
 
-    /// Lists the scopes to ask for, starting with those that were asked for least.
+    /// Returns the scopes to request, those with the fewest attempts first.
     fn due(&self, sessions: &Sessions, replica: &Replica) -> Vec<Scope> {
         let times = |scope: &Scope| self.searches.get(scope).map_or(0, |search| search.times);
         let last = |scope: &Scope| self.searches.get(scope).and_then(|search| search.last);
-        // No disk has lost what was left out. This node asks for that as often as may help, and once more if another
-        // hub comes.
+        // Events that a sender omitted were not lost from disk. Request them up to the attempt limit, and once more
+        // whenever another hub connects.
         let is_due = |(scope, faults): &(&Scope, &[Fault])| {
             times(scope) < GIVE_UP_AFTER
                 || !faults.iter().all(Fault::is_left_out)
@@ -110,9 +111,9 @@ impl Repair {
     }
 }
 
-/// What no peer has.
+/// Detection of unrecoverable losses.
 impl Repair {
-    /// Gives a scope of which no peer has what is missing, once this node has asked often enough.
+    /// Returns a scope whose missing events no peer has, once the attempts are exhausted.
     pub(crate) fn hopeless(&self, sessions: &Sessions, node: &ThisNode, replica: &Replica) -> Option<Scope> {
         let was_hopeless = |scope: &Scope| self.searches.get(scope).is_some_and(|search| search.is_hopeless);
         let mut faults = replica.faults();
@@ -132,7 +133,7 @@ impl Repair {
                 return false;
             }
             has_hub |= session.is_hub();
-            // Of what nothing was said, as much is held there as here.
+            // Without a recorded version vector, the peer has the same events as this node.
             for (lacks, fault) in lacking.iter_mut().zip(faults) {
                 let known = session.scopes.known_of(scope);
                 let is_behind = known.is_some_and(|known| known.acked.seq(&fault.chain) < fault.to_seq);
@@ -142,8 +143,8 @@ impl Repair {
         asked >= GIVE_UP_AFTER && is_compared && has_hub && lacking.contains(&true)
     }
 
-    /// Notes that a peer demands a scope again. If something of it is missing here, the peer says so that it cannot use
-    /// the rest. It may end the session before this node has asked it.
+    /// Counts a peer's resend request for a damaged scope as a failed repair attempt, since the peer lacks the same
+    /// events. It may end the session before this node has asked it.
     pub(crate) fn note_demand(
         &mut self,
         scope: &Scope,

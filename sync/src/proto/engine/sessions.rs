@@ -1,7 +1,7 @@
-//! The sessions of an engine, and the indices that find them.
+//! The sessions of an engine, with their indexes.
 //!
-//! An engine with thousands of sessions never looks through all of them for one event. So this module indexes them by
-//! key, by scope, and by whether they have timers. Only functions here change a session's place in an index.
+//! An engine with thousands of sessions must not scan them all for one event. They are therefore indexed by key, by
+//! scope, and by whether they have timers. Only this module updates the indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,28 +12,28 @@ use crate::proto::interest::{Interest, SessionId};
 use crate::proto::session::{Phase, Session};
 use crate::proto::this_node::ThisNode;
 
-/// Most sessions with one key. The oldest ends when another begins. A node has one with each peer, and a few more while
-/// links come and go.
+/// Maximum number of sessions with one key; a further one ends the oldest. There is normally one per peer, and a few
+/// more while links flap.
 pub(crate) const SESSIONS_PER_KEY_MAX: usize = 4;
 
-/// The sessions of one node.
+/// The indexed sessions of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    /// Numbers ascend, which leaves the nodes of the tree half empty. So they hold boxes.
+    /// All sessions by id. They are boxed, because ascending ids leave the B-tree's nodes half empty.
     all: BTreeMap<SessionId, Box<Session>>,
-    /// The same by the peer's key, so that a storm of connections costs the other sessions nothing.
+    /// Session ids by the peer's key, so that a reconnect storm needs no scan of the other sessions.
     by_key: BTreeMap<Author, BTreeSet<SessionId>>,
-    /// Sessions that wait for a greeting. Beside live ones with hubs, only these have timers.
+    /// Sessions that await the peer's `Hello`. Apart from live sessions with hubs, only these have timers.
     greeting: BTreeSet<SessionId>,
     /// Live sessions with hubs.
     hubs: BTreeSet<SessionId>,
     /// Live sessions by each scope that the peer lists.
     subscribers: BTreeMap<Scope, BTreeSet<SessionId>>,
-    /// Live sessions whose peer wants everything.
+    /// Live sessions whose peer replicates every scope.
     subscribers_of_all: BTreeSet<SessionId>,
 }
 
-/// Sessions by number.
+/// Access by id.
 impl Sessions {
     pub(crate) fn get(&self, id: &SessionId) -> Option<&Session> {
         self.all.get(id).map(Box::as_ref)
@@ -63,27 +63,27 @@ impl Sessions {
         self.all.values_mut().map(Box::as_mut)
     }
 
-    /// Lists the numbers of some sessions. The caller can change the sessions meanwhile.
+    /// Collects the ids of the matching sessions, so that the caller can modify the table while it iterates.
     pub(crate) fn ids_of(&self, is_chosen: impl Fn(&Session) -> bool) -> Vec<SessionId> {
         self.iter().filter(|(_, session)| is_chosen(session)).map(|(id, _)| id).collect()
     }
 }
 
-/// The life of a session.
+/// Session lifecycle.
 impl Sessions {
-    /// Adds a session that waits for its greeting.
+    /// Adds a session that awaits the handshake.
     ///
     /// # Panics
-    /// If the shell uses a number twice.
+    /// If its id is already in use.
     pub(crate) fn insert(&mut self, session: Session) {
         let id = session.id;
         self.by_key.entry(session.peer.key).or_default().insert(id);
         self.greeting.insert(id);
         let replaced = self.all.insert(id, Box::new(session));
-        assert!(replaced.is_none(), "the shell never uses a session's number twice");
+        assert!(replaced.is_none(), "session ids must not be reused");
     }
 
-    /// Notes that the peer of a session has greeted.
+    /// Updates the indexes after the peer's `Hello` arrived.
     pub(crate) fn greeted(&mut self, id: SessionId) {
         self.greeting.remove(&id);
         if self.get(&id).is_some_and(Session::is_hub) {
@@ -109,14 +109,14 @@ impl Sessions {
         Some(*session)
     }
 
-    /// Lists the sessions whose peer has not greeted in time.
+    /// Returns the sessions whose handshake has timed out.
     pub(crate) fn late(&self, now_ms: u64) -> Vec<SessionId> {
         let is_late =
             |id: &&SessionId| self.deadline_ms(**id).is_some_and(|deadline_ms| deadline_ms <= now_ms);
         self.greeting.iter().filter(is_late).copied().collect()
     }
 
-    /// Tells when the first session has something to do that no input announces.
+    /// Returns the earliest timer of any session.
     pub(crate) fn next_timeout(&self) -> Option<u64> {
         let greetings = self.greeting.iter().filter_map(|id| self.deadline_ms(*id));
         let hubs = self.hubs().flat_map(Session::timers_ms);
@@ -137,7 +137,7 @@ impl Sessions {
         self.hubs.iter().filter_map(|id| self.get(id))
     }
 
-    /// Does something with each of them.
+    /// Calls `with` on each live session with a hub.
     pub(crate) fn each_hub(&mut self, mut with: impl FnMut(&mut Session)) {
         for id in &self.hubs {
             self.all.get_mut(id).map(Box::as_mut).into_iter().for_each(&mut with);
@@ -159,19 +159,19 @@ impl Sessions {
         self.by_key.get(&key).into_iter().flatten().filter_map(|id| self.get(id))
     }
 
-    /// Gives the session that has to end before another one with this key begins.
+    /// Returns the oldest session with `key` if the key is at its session limit. It must end before another begins.
     pub(crate) fn surplus(&self, key: Author) -> Option<SessionId> {
         let sessions = self.by_key.get(&key).filter(|sessions| sessions.len() >= SESSIONS_PER_KEY_MAX);
         sessions?.first().copied()
     }
 
-    /// Lists the other live sessions with the same run of the same node.
+    /// Returns the other live sessions with the same key and writer epoch.
     pub(crate) fn twins(&self, of: &Session) -> Vec<SessionId> {
         let others = self.with_key(of.peer.key).filter(|other| other.id != of.id && other.is_live());
         others.filter(|other| other.boot() == of.boot()).map(|other| other.id).collect()
     }
 
-    /// Tells since when two runs of a key have a live session, if they have.
+    /// Returns since when two writer epochs of a key have had live sessions at the same time, or `None` if they do not.
     pub(crate) fn second_run_ms(&self, key: Author) -> Option<u64> {
         let mut runs: BTreeMap<Boot, u64> = BTreeMap::new();
         for session in self.with_key(key) {
@@ -188,7 +188,7 @@ impl Sessions {
 
 /// Sessions by scope.
 impl Sessions {
-    /// Has the peer of a session hear of all that both nodes want.
+    /// Subscribes a session to all scopes in both the peer's and this node's interest.
     pub(crate) fn subscribe_to(&mut self, id: SessionId, interest: &Interest, node: &ThisNode) {
         match interest {
             Interest::All => {
@@ -200,7 +200,7 @@ impl Sessions {
         }
     }
 
-    /// Has the peer of a session hear of a scope. A peer that wants everything hears of it anyway.
+    /// Subscribes a session to a scope, unless it is already subscribed to all scopes.
     pub(crate) fn subscribe(&mut self, id: SessionId, scope: &Scope) {
         if !self.subscribers_of_all.contains(&id) {
             self.subscribers.entry(scope.clone()).or_default().insert(id);
@@ -216,12 +216,12 @@ impl Sessions {
         }
     }
 
-    /// Has no peer hear of a scope any more.
+    /// Removes all explicit subscriptions to a scope.
     pub(crate) fn leave(&mut self, scope: &Scope) {
         self.subscribers.remove(scope);
     }
 
-    /// Lists the sessions whose peers want a scope: first those that list it.
+    /// Returns the sessions subscribed to a scope, explicit subscribers first.
     pub(crate) fn interested(&self, scope: &Scope) -> Vec<SessionId> {
         let listed = self.subscribers.get(scope).into_iter().flatten();
         listed.chain(&self.subscribers_of_all).copied().collect()

@@ -1,7 +1,7 @@
-//! Hubs tell each other which of their sites are behind. So each hub knows of each site whether it is in sync.
+//! Reports between hubs on which of their sites are behind, so that every hub knows whether each site is in sync.
 //!
-//! A report follows the leases, a moment after the last one became outdated. It lists all sites that are behind, which
-//! are few once that moment has passed. A hub without sites reports nothing, and neither does an idle one.
+//! A report follows the presence updates, shortly after the previous one became stale. It lists all sites that are
+//! behind, which are few after that delay. Idle hubs and hubs without sites send none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::proto::session::Session;
 use crate::proto::session::site_lag::{Behind, SiteLag};
 use crate::proto::this_node::ThisNode;
 
-/// Knows which sites of this hub are behind.
+/// Tracks which of this hub's sites are behind, and reports them to other hubs.
 #[derive(Debug, Default)]
 pub(crate) struct Reporter {
-    /// Sessions with sites in which something happened since the last report.
+    /// Sessions with sites that had activity since the last report.
     touched: BTreeSet<SessionId>,
     /// Sessions whose site was behind at the last report.
     behind: BTreeMap<SessionId, Scope>,
 }
 
 impl Reporter {
-    /// Notes that a site may have fallen behind, or caught up.
+    /// Marks a site's session for re-evaluation, because it may have fallen behind or caught up.
     pub(crate) fn touch(&mut self, session: &Session, node: &ThisNode) {
         if node.is_hub() && !session.is_hub() {
             self.touched.insert(session.id);
@@ -44,7 +44,7 @@ impl Reporter {
         }
     }
 
-    /// Sets the time of the next report to each hub whose last one may be outdated.
+    /// Schedules the next report to each hub whose last one may be stale.
     pub(crate) fn plan(&self, sessions: &mut Sessions, node: &ThisNode) {
         sessions.each_hub(|session| {
             if session.reports.is_owed || !self.touched.is_empty() {
@@ -53,7 +53,8 @@ impl Reporter {
         });
     }
 
-    /// Reports to these hubs, which have heard all leases. A hub hears nothing if its last report is still right.
+    /// Sends the report to `hubs`, which must have received all presence updates. Skips a hub whose last report is
+    /// still accurate.
     pub(crate) fn report(
         &mut self,
         hubs: &[SessionId],
@@ -86,7 +87,7 @@ impl Reporter {
     }
 }
 
-/// Takes the report of another hub.
+/// Handles another hub's report of its sites that are behind.
 pub(super) fn take(
     session: &mut Session,
     behind: Option<Vec<Scope>>,
@@ -103,7 +104,7 @@ pub(super) fn take(
     Ok(())
 }
 
-/// Follows a commit that changed a scope. The last report of a hub stands only if that hub held the change by then.
+/// Marks a hub's last report as stale for a scope that a commit changed, unless that hub already had the change.
 pub(super) fn committed(session: &mut Session, scope: &Scope, holdings: &OwnHoldings) {
     let known = session.scopes.known_of(scope).map(|known| (scope, known));
     if session.reports.heard.is_some() && (session.reports.is_coming || holdings.lag(known.into_iter()) > 0) {

@@ -1,4 +1,4 @@
-//! What an engine says about its peers and its node, and the repair of what its store lost.
+//! Status API of the engine: peers, acknowledgements, conditions and counters, and the entry points of repair.
 
 pub(super) mod conditions;
 pub mod footprint;
@@ -24,9 +24,9 @@ use crate::proto::session::scopes::Known;
 use crate::proto::session::site_lag::SiteLag;
 use crate::proto::status::{Condition, Counters, CutTarget, PeerState, PeerStatus};
 
-/// Peers.
+/// Status of peers.
 impl Engine {
-    /// Lists every peer, the connected ones first, by session.
+    /// Returns the status of every peer: connected ones first, by session id, then disconnected ones.
     pub fn peers(&self) -> Vec<PeerStatus> {
         let holdings = &self.exchange.holdings;
         let connected = self.sessions.values().map(|session| {
@@ -49,8 +49,8 @@ impl Engine {
         connected.chain(gone).collect()
     }
 
-    /// Lists what peers said that they durably hold, in this session or the last one. A scope is missing if the peer
-    /// had nothing to say of it.
+    /// Iterates over the version vectors that each peer has acknowledged as durable, in its current or last session. A
+    /// scope is absent if no vector was recorded for it.
     pub fn acknowledged(&self) -> impl Iterator<Item = (&PeerInfo, BTreeMap<Scope, Vector>)> {
         let acked = |(scope, known): (&Scope, &Known)| (scope.clone(), Vector::clone(&known.acked));
         let gone = self.away.without(&self.sessions);
@@ -61,10 +61,11 @@ impl Engine {
             .chain(gone)
     }
 
-    /// Tells whether this node holds all of a scope that some hub holds. Then what the own disk lost of it is back.
+    /// Returns whether this node stores all of a scope's events that some connected hub stores, so that any locally
+    /// lost ones are restored.
     ///
-    /// A hub counts only after its session has lasted a while. A hub may send events without a word about what it
-    /// holds, and they arrive in that while.
+    /// A hub counts only after its session has lasted a grace period, because it may send events without a version
+    /// vector.
     pub fn has_all_of(&self, scope: &Scope, replica: &Replica) -> bool {
         let own = replica.vector(scope);
         self.sessions.hubs().any(|session| {
@@ -74,10 +75,10 @@ impl Engine {
         })
     }
 
-    /// Returns whether this node holds all that the peer of a session is known to hold, as a complete state.
+    /// Returns whether this node stores everything that the session's peer is known to store, as a complete state.
     ///
     /// [`PeerState::InSync`] describes the opposite direction: the peer lacks nothing of this node. An accepting hub
-    /// sends a backlog unannounced, so its dialler may see `true` between the comparison and the first frame of events.
+    /// sends a backlog unannounced, so its dialler may see `true` between the comparison and the first event frame.
     pub fn has_caught_up_with(&self, id: SessionId, replica: &Replica) -> bool {
         self.sessions.get(&id).is_some_and(|session| {
             let is_compared =
@@ -103,10 +104,10 @@ impl Engine {
         })
     }
 
-    /// Returns whether the peer of a session has acknowledged a chain of a scope up to `seq`, which this node holds.
+    /// Returns whether the session's peer has acknowledged a chain of a scope up to `seq`, which this node must store.
     ///
-    /// An acceptor learns that nothing differs only from the dialler's silence. `has_peer_compared` says that the
-    /// transport knows the dialler to have finished its comparison.
+    /// An acceptor can infer that nothing differs only from the dialler's silence. Pass `has_peer_compared` if the
+    /// transport knows that the dialler has finished its comparison.
     pub fn is_acknowledged(
         &self,
         id: SessionId,
@@ -125,7 +126,8 @@ impl Engine {
         })
     }
 
-    /// Lists the connected peers that have acknowledged a chain of a scope up to `seq`, which this node holds.
+    /// Iterates over the connected peers that have acknowledged a chain of a scope up to the given sequence number,
+    /// which this node must store.
     pub fn acknowledged_by(&self, place: (&Scope, &ChainId, u64)) -> impl Iterator<Item = &PeerInfo> {
         let sessions = self.sessions.values();
         sessions
@@ -133,42 +135,42 @@ impl Engine {
             .map(|session| &session.peer)
     }
 
-    /// Tells whether a session with a node is open. A shell does not dial it then.
+    /// Returns whether a session with this key is open, in which case the caller need not dial it.
     pub fn is_connected(&self, key: Author) -> bool {
         self.sessions.has_key(key)
     }
 
-    /// Tells whether the peer of a session has greeted, and serves blobs.
+    /// Returns whether the session's peer advertised in its handshake that it serves blobs.
     pub fn offers_blobs(&self, id: SessionId) -> bool {
         self.sessions.get(&id).is_some_and(|session| session.supports(Capability::Blobs))
     }
 
-    /// Tells whether both sides of a session have greeted.
+    /// Returns whether a session's handshake is complete.
     pub fn is_live(&self, id: SessionId) -> bool {
         self.sessions.get(&id).is_some_and(Session::is_live)
     }
 
-    /// Tells whether a node of this site with a smaller key says that it has an uplink. Its session has to be live.
+    /// Returns whether another node of this site, with a smaller key and a live session, reports that it has an uplink.
     pub fn uplink_elsewhere(&self) -> bool {
         uplink::elsewhere(&self.sessions, &self.node).any(|other| other.peer.key < self.node.config.local.key)
     }
 
-    /// Tells whether a node of this site is known to have a session with a hub. This node counts, too.
+    /// Returns whether any node of this site, including this one, is known to have a session with a hub.
     pub fn site_has_uplink(&self) -> bool {
         !self.sessions.hub_ids().is_empty() || uplink::elsewhere(&self.sessions, &self.node).next().is_some()
     }
 }
 
-/// The node.
+/// Status of this node.
 impl Engine {
-    /// Gives what this node knows of the presence of sites and hubs.
+    /// Returns this node's view of which sites and hubs are connected.
     pub fn presence(&self) -> &Presence {
         self.presence.known()
     }
 
-    /// Gives what this hub knows about the sites of each connected hub, by that hub's name.
+    /// Returns the latest site lag report of each connected hub, by that hub's name.
     ///
-    /// A hub is missing until it has reported. Hubs of the first release never do.
+    /// A hub is absent until it has reported. Hubs of the first release never do.
     pub fn site_lags(&self) -> BTreeMap<String, Arc<SiteLag>> {
         let counts = |session: &&Session| session.boot() == self.presence.boot_of(PeerId(session.peer.key));
         let report =
@@ -176,12 +178,12 @@ impl Engine {
         self.sessions.hubs().filter(counts).filter_map(report).collect()
     }
 
-    /// Lists what an operator should know, oldest first.
+    /// Returns the conditions to report to operators, oldest first.
     pub fn conditions(&self) -> &[Condition] {
         self.conditions.raised()
     }
 
-    /// Gives the counts since the engine was made.
+    /// Returns the counters accumulated since the engine was created.
     pub fn counters(&self) -> Counters {
         let sent = self.exchange.counters();
         let taken = self.intake.counters();
@@ -195,36 +197,36 @@ impl Engine {
         }
     }
 
-    /// Gives the record of what this node refused, with peers and reasons.
+    /// Returns the log of sessions and events that this node refused, with peers and reasons.
     pub fn refused(&self) -> &RefusedLog {
         self.gate.refused()
     }
 
-    /// Counts the bytes of events that are on their way to all peers.
+    /// Returns the total bytes of event frames that are sent but not yet acknowledged.
     pub fn in_flight_bytes(&self) -> usize {
         self.sessions.values().map(|session| session.queue.in_flight_bytes()).sum()
     }
 
-    /// Lists the cuts in force, and when they end.
+    /// Iterates over the active link cuts and their expiry times.
     pub fn cuts(&self) -> impl Iterator<Item = (&CutTarget, Option<u64>)> {
         self.gate.cuts()
     }
 
-    /// Tells whether an operator has cut the link to a peer. A shell does not dial it then.
+    /// Returns whether an operator has cut the link to a peer, in which case the caller must not dial it.
     pub fn is_cut(&self, peer: &PeerKind) -> bool {
         self.gate.is_cut(peer, self.node.now_ms)
     }
 
-    /// Gives a scope that the hubs cannot use as it is: no peer says to have what is missing of it. The engine has
-    /// asked peers again and again by then. See [`Replica::give_up`].
+    /// Returns a scope with lost events that repeated requests could not recover from any peer, if there is one. See
+    /// [`Replica::give_up`].
     pub fn hopeless(&self, replica: &Replica) -> Option<Scope> {
         self.repair.hopeless(&self.sessions, &self.node, replica)
     }
 
-    /// Asks a peer for every scope of which something is missing. Returns for how many scopes it asked.
+    /// Requests from peers the events that the local store lost. Returns the number of scopes requested.
     ///
-    /// The engine asks another peer than last time. It leaves a peer alone that is being compared, or that still owes
-    /// the answer to such a demand. Of very many scopes, those have their turn for which it asked least.
+    /// Each call rotates to the next peer, skipping those that are still comparing the scope or owe a reply to such a
+    /// request. If there are too many scopes for one call, those with the fewest attempts go first.
     pub fn ask_for_missing(&mut self, now_ms: u64, replica: &Replica, out: &mut Vec<Output>) -> usize {
         self.node.advance(now_ms);
         let asked =

@@ -1,4 +1,4 @@
-//! Conversations of engines, their frames carried by hand.
+//! Tests of engines that exchange frames in memory, without a network.
 #![allow(clippy::unwrap_used)]
 
 mod asking;
@@ -125,7 +125,7 @@ fn a_hub_that_does_not_know_entries_gets_everything_else() {
         world.write(new, Kind::Profile, "base", 1);
         let (dialler, acceptor) = if dials { (old, new) } else { (new, old) };
         world.start(dialler, acceptor);
-        // The greeting of the first release does not tell of entries.
+        // The first release's `Hello` does not advertise support for entries.
         let greet_as_old = |(to, input): &mut (usize, Input)| {
             if let Input::Frame { bytes, .. } = input
                 && *to == new
@@ -221,7 +221,7 @@ fn a_lost_beginning_costs_one_demand() {
     world.write(hub, Kind::Profile, "base", 2);
     world.run();
     assert!(world.shows(edge, Kind::Profile, "base", 2));
-    // The second search follows the vector with which the edge says that it is whole again.
+    // The second search follows the full version vector that the edge sends once it is repaired.
     assert_eq!(counts(&world), (demands + 1, searches + 2));
 }
 
@@ -258,7 +258,7 @@ fn a_hub_fetches_missed_events_from_another() {
     let third = world.hub("hub-ap", 3, 1);
     world.connect(us, eu);
     world.connect(third, us);
-    // No link between the third hub and the first: the second got it from a hub and does not push it.
+    // The third hub has no link to the first. The second received the event from a hub, so it does not push it.
     world.write(eu, Kind::Profile, "base", 5);
     world.run();
     assert!(world.shows(us, Kind::Profile, "base", 5) && !world.shows(third, Kind::Profile, "base", 5));
@@ -338,7 +338,7 @@ fn a_node_asks_one_peer_after_another_for_events_that_its_disk_lost() {
     world.connect(edge, eu);
     let scope: Scope = "profiles/acme".parse().unwrap();
     let digest = world.nodes[us].replica.digest(&scope);
-    // Two hubs lose different runs of the same log; the edge has it all.
+    // Two hubs lose different segments of the same log; the edge has all of it.
     world.lose_run(eu, HUB_EU, 0);
     world.lose_run(us, HUB_US, 1);
     for hub in [eu, us] {
@@ -429,7 +429,7 @@ fn a_node_that_crashes_again_and_again_is_no_copy() {
         world.nodes[edge] =
             Seat::new(kind_of("store-1"), STORE_1, boot, MemoryStore::new(), edge_interest("store-1"));
         world.pass(8_000);
-        // The transport gives up the run before: there are always two.
+        // The transport times out the previous process's session, so there are always two.
         if let Some(session) = dead.replace(session) {
             world
                 .input(hub, Input::Closed { session, reason: "nothing was heard".into(), silent_ms: 12_000 });
@@ -564,7 +564,7 @@ fn frames_of_unknown_type_are_skipped() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(testing::cases(48)))]
 
-    /// Whatever two hubs and an edge wrote apart from each other, they agree after one session each.
+    /// Two hubs and an edge converge after one session each, whatever they wrote while partitioned.
     #[test]
     fn any_sets_converge(writes in proptest::collection::vec((0usize..3, 0u8..6, 0u64..5), 0..40), met in any::<bool>()) {
         let mut world = Table::set();

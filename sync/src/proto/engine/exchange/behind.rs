@@ -1,8 +1,8 @@
-//! Peers that have only fallen behind.
+//! Fast-forward of peers that are strictly behind, without exchanging version vectors.
 //!
-//! This node once held what such a peer holds of a scope. So a digest is enough to know it exactly. This node looks
-//! through its log backwards until the digest is the same. What came since is what the peer lacks, and this node sends
-//! it at once. The two exchange vectors only if each has what the other lacks.
+//! Such a peer's state of a scope is an earlier state of this node, so its digest identifies it exactly. This node
+//! walks its log backwards until the digest matches, and sends everything after that point at once. Version vectors are
+//! exchanged only if each side has events that the other lacks.
 
 use driftless_core::event::version_vector::Vector;
 use driftless_core::log::Earlier;
@@ -16,14 +16,15 @@ use crate::proto::reconciliation::iblt::Item;
 use crate::proto::reconciliation::summary::{first_bytes, item};
 use crate::proto::session::Session;
 
-/// How many events back to look if the peer says how many it holds. That costs about as much as sending what came
-/// since; beyond it, vectors are cheaper than looking in vain.
+/// Maximum number of events to walk back when the peer's event count is known. The walk costs about as much as sending
+/// those events; beyond the limit, version vectors are cheaper than a failed search.
 const EVENTS_MAX: u64 = 16_384;
-/// The same if it does not say, so that a hash is needed at every step.
+/// Maximum number of events to walk back when the peer's event count is unknown, so that every step needs a hash.
 const EVENTS_UNCOUNTED_MAX: u64 = 64;
 
 impl Exchange {
-    /// Has a peer sent what it lacks of a scope, if this node once held what the peer holds. Returns false if not.
+    /// Queues the events that a peer lacks, if its digest matches an earlier state of the scope here. Returns whether
+    /// it did.
     pub(super) fn send_rest(
         &mut self,
         session: &mut Session,
@@ -41,7 +42,7 @@ impl Exchange {
         Ok(earlier.is_some_and(|earlier| self.send_since(session, scope, earlier, replica)))
     }
 
-    /// Does the same for what the peer described by an item of its sketch.
+    /// Does the same as `try_fast_forward` for a digest recovered from the peer's IBLT, which has no event count.
     pub(super) fn send_rest_of_item(
         &mut self,
         session: &mut Session,
@@ -56,7 +57,7 @@ impl Exchange {
 
     fn send_since(&mut self, session: &mut Session, scope: &Scope, held: Earlier, replica: &Replica) -> bool {
         let own = self.holdings.vector(scope, replica);
-        // A peer that has lost what it wrote itself has to hear that, and only a vector tells it.
+        // A peer that lost its own events must detect that, which requires a version vector.
         let key = session.peer.key;
         if own.iter().any(|(chain, head)| chain.author == key && !held.vector.covers(&chain, head.seq)) {
             return false;

@@ -1,16 +1,16 @@
-//! Finding the scopes that differ between two replicas of everything, among tens of thousands.
+//! Set reconciliation between two hubs: finds the differing scopes among tens of thousands.
 //!
-//! The dialler describes what it holds by the first few cells of its sketch. The acceptor has a sketch of its own. It
-//! reads from both what differs, or asks for more cells. Of the scopes that differ, it sends the rest where the dialler
-//! has only fallen behind. It offers the others, so that the dialler can do the same. The two exchange vectors of those
-//! that both have changed: see [`super::behind`].
+//! The dialler sends the first few cells of its rateless IBLT of scope digests. The acceptor subtracts its own IBLT and
+//! decodes the difference, or requests more cells. Where the dialler is strictly behind, the acceptor sends the missing
+//! events. It returns its digests of the other scopes, so that the dialler can do the same. The two exchange version
+//! vectors for scopes that both changed: see [`super::fast_forward`].
 //!
-//! Both go on working meanwhile. The dialler describes what it held at one moment, and the acceptor compares that with
-//! what it holds at another. Each pushes in any case what it commits after its own moment. So what was not found is
-//! covered from there on, and both know that.
+//! Both keep committing meanwhile, so the two IBLTs are snapshots of different moments. Each side pushes whatever it
+//! commits after its own snapshot, so nothing that reconciliation misses is lost.
 //!
-//! The acceptor lists its scopes page by page if a whole sketch is too little. It also does so if roots differ though
-//! nothing seems to, as two digests can have hashes that begin alike. The dialler then finds what differs.
+//! The acceptor falls back to listing its scopes page by page if the whole IBLT is too small. It also does so if the
+//! root digests differ but the IBLTs do not, since truncated hashes can collide. The dialler then computes the
+//! difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,14 +32,14 @@ use crate::proto::session::finding::Finding;
 use crate::proto::session::scopes::Stage;
 use crate::proto::this_node::ThisNode;
 
-/// Cells that are sent before anything is known: they tell one scope that differs, and mostly two.
+/// Number of IBLT cells in the first message: enough to decode one differing scope, and usually two.
 const CELLS_FIRST: usize = 8;
-/// Scopes of one page.
+/// Number of scopes per page of the fallback listing.
 const PAGE_SCOPES: usize = 1_024;
 
-/// Cells.
+/// IBLT exchange.
 impl Exchange {
-    /// Begins to describe everything to the acceptor, whose root digest is another.
+    /// Starts set reconciliation as the dialler after the root digests differed: sends the first IBLT cells.
     pub(super) fn describe(
         &mut self,
         session: &mut Session,
@@ -51,7 +51,8 @@ impl Exchange {
         send_cells(session, CELLS_FIRST, Some(root), out)
     }
 
-    /// Takes cells of the dialler, and reads from them what differs if they are enough.
+    /// Handles IBLT cells from the dialler: decodes the difference, requests more cells, or falls back to listing
+    /// scopes.
     pub(crate) fn cells(
         &mut self,
         session: &mut Session,
@@ -86,7 +87,7 @@ impl Exchange {
         }
     }
 
-    /// Says what was found by cells, and sends what the dialler lacks as far as that is known from them.
+    /// Reports the decoded difference to the dialler, and queues the events that it is known to lack.
     fn conclude_cells(
         &mut self,
         session: &mut Session,
@@ -112,7 +113,7 @@ impl Exchange {
         for (tag, described) in theirs {
             match (held.get(&tag).map(Vec::as_slice), &described[..]) {
                 (None, _) => found.lacking.push(tag),
-                // Not named: the peer takes it that all that it described is held here, and gets the rest.
+                // Omitted from the result, so the peer assumes that this node has all its events. It gets the rest.
                 (Some([scope]), [item]) if self.send_rest_of_item(session, scope, item, replica)? => {
                     session.note_covered(scope, node);
                     session.queue.hold_back(scope);
@@ -122,7 +123,7 @@ impl Exchange {
                     session.scopes.say(scope, self.holdings.vector(scope, replica));
                     session.scopes.turn_to(scope, Stage::Expected(tag));
                 }
-                // Which of them is meant is not known.
+                // Several scopes share this tag, so compare all of them by version vector.
                 (Some(scopes), _) => {
                     found.differing.push(tag);
                     scopes.iter().for_each(|scope| session.scopes.turn_to(scope, Stage::Waiting));
@@ -138,7 +139,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Has a scope sent of which the peer holds nothing. If a third hub brings it first, the peer hears that it is here.
+    /// Queues all events of a scope that the peer lacks entirely. If a third hub delivers them first, the peer still
+    /// learns that this node has them.
     fn send_whole(
         &mut self,
         session: &mut Session,
@@ -151,7 +153,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Notes that both sides hold some scopes alike. Only scopes of which the session has noted something need it.
+    /// Marks the scopes that satisfy `is_equal` as in sync. Only those with a version vector in the session need
+    /// updating.
     fn note_equal(&mut self, session: &mut Session, is_equal: impl Fn(&Scope) -> bool, replica: &Replica) {
         for (scope, own) in self.holdings.noted(session, is_equal, replica) {
             session.scopes.equal(&scope, &own);
@@ -159,9 +162,9 @@ impl Exchange {
     }
 }
 
-/// What was found, and pages.
+/// Reconciliation results, and the fallback listing.
 impl Exchange {
-    /// Takes what the peer found by what this node described to it.
+    /// Handles the difference that the peer computed from this node's IBLT cells or page of scopes.
     pub(crate) fn found(
         &mut self,
         session: &mut Session,
@@ -187,17 +190,17 @@ impl Exchange {
             session.scopes.equal(scope, vector);
         }
         if !listing {
-            // The peer knows what was held when it was described, and not what was announced since.
+            // The peer knows the state at the time of the IBLT snapshot, so announce again what changed since.
             for scope in session.scopes.shown() {
                 session.announce_beyond(scope, Arc::default(), node);
             }
         }
-        // Of a page, the peer's vectors have come before.
+        // For a page, the peer has already sent its version vectors.
         for tag in if listing { vec![] } else { differing } {
             match held.get(&tag).map(Vec::as_slice) {
-                // The peer sends its vector.
+                // The peer will send its version vector.
                 Some([scope]) => session.scopes.turn_to(scope, Stage::Expected(tag)),
-                // Which of them is meant is not known.
+                // Several scopes share this tag, so compare all of them by version vector.
                 Some(scopes) => scopes.iter().for_each(|scope| session.scopes.turn_to(scope, Stage::Waiting)),
                 None => {}
             }
@@ -222,7 +225,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Lists the next scopes behind `after`.
+    /// Sends the page of scope digests that follows the scope `after`.
     fn send_page(
         &mut self,
         session: &mut Session,
@@ -248,7 +251,7 @@ impl Exchange {
         session.send(&Frame::Page { scopes, last }, Class::Control, out);
     }
 
-    /// Compares a page of the acceptor's scopes with the own ones between its ends.
+    /// Compares a page of the acceptor's scope digests with this node's scopes in the same range.
     pub(crate) fn page(
         &mut self,
         session: &mut Session,
@@ -281,7 +284,7 @@ impl Exchange {
             if own.contains(scope) && first_bytes(&replica.digest(scope).0) == held.digest {
                 continue;
             }
-            // If an own scope has the same tag, that this one is lacking has to be said by a vector.
+            // If a local scope has the same tag, "lacking" would be ambiguous, so exchange version vectors.
             if tags.contains(&tag(scope)) {
                 found.differing.push(tag(scope));
                 differing.insert(scope);
@@ -303,7 +306,7 @@ impl Exchange {
     }
 }
 
-/// Sends the cells of what this node described, up to a number.
+/// Sends the next cells of this node's IBLT snapshot, up to the index `until`.
 pub(crate) fn send_cells(
     session: &mut Session,
     until: usize,
@@ -323,13 +326,13 @@ pub(crate) fn send_cells(
     Ok(())
 }
 
-/// Puts cells behind those that came before. Returns all of them, and the root that they describe.
+/// Appends received cells to the earlier ones. Returns the dialler's root digest and all cells so far.
 fn collect(session: &mut Session, more: Cells, node: &ThisNode) -> Result<(ShortDigest, Vec<Cell>), Fault> {
     let out_of_turn = Err(Violation::Turn("cells").into());
     if session.interest() != Some(&Interest::All) || node.config.interest != Interest::All {
         return out_of_turn;
     }
-    // To look for what differs costs about as much as a search of the log.
+    // Decoding costs about as much as a log search, so it counts against the same rate limit.
     session.spend_search(node)?;
     session.root_differs = false;
     match (session.finding.take(), more.root) {
@@ -344,16 +347,17 @@ fn collect(session: &mut Session, more: Cells, node: &ThisNode) -> Result<(Short
     }
 }
 
-/// How many cells to have in order to find so many differences, after `have` of them were too few.
+/// Returns the total number of cells to request for an estimated number of `differences`, after `have` cells failed to
+/// decode.
 fn cells_wanted(have: usize, differences: usize) -> usize {
     let usual = differences.saturating_mul(27) / 20;
-    // So few cells may suggest several times what there is.
+    // An estimate from so few cells may be several times too high.
     let most = if have <= 2 * CELLS_FIRST { have * 3 / 2 } else { usize::MAX };
     usual.min(most).max(have + have / 4 + 2)
 }
 
-/// What two sets do not share, with the help of the own items if the cells alone do not tell. These are made
-/// once, which costs all scopes, and only for few cells.
+/// Decodes the difference of two IBLTs, using this node's own items as hints if peeling gets stuck. The items are
+/// computed at most once, at the cost of visiting all scopes, and only for small tables.
 fn difference_of(ours: &[Cell], theirs: &[Cell], replica: &Replica) -> Option<Difference> {
     let mut items: Option<Vec<Item>> = None;
     difference_knowing(ours, theirs, &mut |pairs| {
@@ -363,7 +367,7 @@ fn difference_of(ours: &[Cell], theirs: &[Cell], replica: &Replica) -> Option<Di
     })
 }
 
-/// Those scopes whose tags are among some.
+/// Groups by tag those `scopes` whose tag is in `tags`.
 fn held_by_tag<'a>(
     scopes: impl Iterator<Item = &'a Scope>,
     tags: &BTreeSet<ScopeTag>,

@@ -1,7 +1,7 @@
-//! After a commit: which peers get the news, and which only hear of them.
+//! Dissemination after a commit: eager push of events, and lazy announcements between hubs.
 //!
-//! A hub sends other hubs what entered the fleet at it. Of the rest it announces the heads a moment later. A hub that
-//! still lacks announced events after another moment fetches them.
+//! A hub pushes to other hubs the events that entered the fleet through it. For the rest it announces the chain heads
+//! after a short delay. A hub that still lacks announced events after another delay fetches them.
 
 use std::sync::Arc;
 
@@ -17,24 +17,24 @@ use crate::proto::reason::{Fault, Violation};
 use crate::proto::session::Session;
 use crate::proto::this_node::ThisNode;
 
-/// Bytes of a frame of announcements, about.
+/// Approximate size of an announcement frame, in bytes.
 const ANNOUNCE_BYTES: usize = 64 << 10;
-/// Bytes of an announced chain, about.
+/// Estimated size of one announced chain, in bytes.
 const ANNOUNCED_CHAIN_BYTES: usize = 96;
 
-/// A commit that changed a scope.
+/// The change that one commit made to a scope.
 #[derive(Debug, Clone)]
 pub(crate) struct News {
     pub(crate) scope: Scope,
-    /// What this node held before, and what it holds now.
+    /// This node's version vectors before and after the commit.
     pub(crate) before: Arc<Vector>,
     pub(crate) now: Arc<Vector>,
-    /// The position in the log from which the news stand there.
+    /// The log position after which the new events are stored.
     pub(crate) position: u64,
 }
 
 impl Exchange {
-    /// Has the news of a commit sent to a peer that wants the scope. Another hub also hears of them.
+    /// Queues a commit's events for a subscribed peer. For another hub, also schedules an announcement.
     pub(crate) fn push(&mut self, session: &mut Session, news: &News, node: &ThisNode) {
         let scope = &news.scope;
         if !session.knows(scope) {
@@ -44,7 +44,7 @@ impl Exchange {
             session.scopes.show_first(scope, &news.before);
             session.gossip.announce(scope.clone(), node.now_ms + node.limits().announce_ms);
         }
-        // The vector of a peer that is being compared will say where to begin.
+        // While the scope is being compared, the peer's version vector will determine where to start.
         if !session.scopes.stage(scope).is_comparing() {
             session.scopes.known(scope, Some(&news.before)).share(Some(&news.now));
             session.queue.send_from(scope, news.position, 0);
@@ -52,7 +52,8 @@ impl Exchange {
         }
     }
 
-    /// Tells the peer what this node took of incomplete frames. Then asks it to send again what is of no use yet.
+    /// Sends the version vectors that are due after partly merged frames, then asks the peer to resend the scopes with
+    /// missing dependencies.
     pub(crate) fn ask_again(
         &mut self,
         session: &mut Session,
@@ -74,7 +75,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Takes the heads that a hub holds and did not push.
+    /// Handles the chain heads that a hub announced instead of pushing, and schedules a fetch for those missing here.
     pub(crate) fn announced(
         &mut self,
         session: &mut Session,
@@ -101,7 +102,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Tells a hub what this node holds, unless the hub knows it, once that is due.
+    /// Sends a hub the due announcements: the chain heads that it does not know this node to have.
     pub(crate) fn announce_due(&mut self, session: &mut Session, node: &ThisNode, out: &mut Vec<Output>) {
         let Some(scopes) = session.gossip.announcements(node.now_ms) else { return };
         if session.queue.release() {
@@ -133,7 +134,7 @@ impl Exchange {
         }
     }
 
-    /// Asks a hub for what it announced and what has not come another way, once that is due.
+    /// Requests from a hub the announced events that have not arrived another way by their deadline.
     pub(crate) fn fetch_due(
         &mut self,
         session: &mut Session,
@@ -154,7 +155,7 @@ impl Exchange {
     }
 }
 
-/// Has a scope fetched from a hub that holds more of it, unless that comes another way before.
+/// Schedules a fetch of a scope from a hub that is ahead. It is skipped if the events arrive another way first.
 pub(super) fn fetch_later(session: &mut Session, scope: Scope, node: &ThisNode) -> Result<(), Violation> {
     if session.gossip.fetch(scope, node.now_ms + node.limits().fetch_ms) > FRAME_SCOPES_MAX {
         return Err(Violation::Limit { what: "announced scopes to fetch", max: FRAME_SCOPES_MAX });

@@ -1,7 +1,7 @@
-//! What this node holds, as its peers hear of it.
+//! This node's own version vectors, as advertised to peers.
 //!
-//! The replica knows every version vector. This module keeps those that sessions compare with again and again. For
-//! peers that hold everything, it also keeps a summary of all scopes.
+//! The replica has every version vector. This module caches those that sessions compare repeatedly. For sessions
+//! between hubs, it also maintains a root digest and an IBLT of all scopes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,43 +20,44 @@ use crate::proto::session::Session;
 use crate::proto::session::scopes::Known;
 use crate::proto::this_node::ThisNode;
 
-/// What this node durably holds.
+/// Cache of this node's durable version vectors, and the summary of all its scopes.
 #[derive(Debug, Default)]
 pub(crate) struct OwnHoldings {
-    /// The vectors of scopes that some session had to do with, or that a peer that is away may miss.
+    /// Version vectors of the scopes that a session has used or a disconnected peer may miss.
     vectors: BTreeMap<Scope, Arc<Vector>>,
-    /// The summary of all scopes, once this node has met another replica of everything.
+    /// The summary of all scopes, built at the first session with another hub.
     summary: Option<Summary>,
-    /// Peers that were told less of a scope than this node holds, so that they send what its store lost.
+    /// Sessions that were sent a reduced version vector of a scope, so that the peer resends events lost from the local
+    /// store.
     told_less: BTreeSet<(Scope, SessionId)>,
 }
 
-/// Vectors of single scopes.
+/// Version vectors of single scopes.
 impl OwnHoldings {
-    /// Gives the vector of a scope, and keeps it from now on.
+    /// Returns the version vector of a scope, and caches it.
     pub(crate) fn vector(&mut self, scope: &Scope, replica: &Replica) -> Arc<Vector> {
         if let Some(vector) = self.vectors.get(scope) {
             return vector.clone();
         }
         let vector = Arc::new(replica.vector(scope));
-        // Of what is not held, peers can name as many as they like.
+        // Do not cache empty vectors: peers can name arbitrarily many unknown scopes.
         if !vector.is_empty() {
             self.vectors.insert(scope.clone(), vector.clone());
         }
         vector
     }
 
-    /// Gives the vectors that are kept.
+    /// Returns the cached version vectors.
     pub(crate) fn vectors(&self) -> &BTreeMap<Scope, Arc<Vector>> {
         &self.vectors
     }
 
-    /// Gives the vector of a scope if it is kept, else an empty one.
+    /// Returns the cached version vector of a scope, or an empty one.
     pub(crate) fn kept(&self, scope: &Scope) -> Arc<Vector> {
         self.vectors.get(scope).cloned().unwrap_or_default()
     }
 
-    /// Follows a commit that changed a scope. Returns the vectors before and after it.
+    /// Updates the cache after a commit changed a scope. Returns the version vectors before and after it.
     pub(crate) fn follow(&mut self, scope: &Scope, replica: &Replica) -> (Arc<Vector>, Arc<Vector>) {
         let before = self.vectors.remove(scope).unwrap_or_else(|| {
             let before = replica.before(scope).map(|before| before.vector.clone());
@@ -67,17 +68,17 @@ impl OwnHoldings {
         (before, now)
     }
 
-    /// Keeps the vector of a scope no longer.
+    /// Removes a scope's version vector from the cache.
     pub(crate) fn drop_vector(&mut self, scope: &Scope) {
         self.vectors.remove(scope);
     }
 
-    /// Follows a commit that dropped all of a scope.
+    /// Resets a scope's version vector after a commit dropped all its events.
     pub(crate) fn clear(&mut self, scope: &Scope) {
         self.vectors.insert(scope.clone(), Arc::default());
     }
 
-    /// Counts the events that this node holds and a peer has not acknowledged.
+    /// Counts the events that this node stores and a peer has not acknowledged.
     pub(crate) fn lag<'a>(&self, known: impl Iterator<Item = (&'a Scope, &'a Known)>) -> u64 {
         let missing = |(scope, known): (&Scope, &Known)| {
             self.vectors.get(scope).map_or(0, |own| own.missing_in(&known.acked))
@@ -85,7 +86,8 @@ impl OwnHoldings {
         known.map(missing).sum()
     }
 
-    /// Lists what this node holds now of those scopes of which a session has noted something.
+    /// Returns this node's current version vectors of the scopes that satisfy `is_wanted` and have a version vector in
+    /// the session.
     pub(crate) fn noted(
         &mut self,
         session: &Session,
@@ -99,24 +101,24 @@ impl OwnHoldings {
 
 /// The summary of all scopes.
 impl OwnHoldings {
-    /// Gives one digest over all scopes.
+    /// Returns the root digest over all scopes.
     pub(crate) fn root(&mut self, replica: &Replica) -> ShortDigest {
         self.summary(replica).root()
     }
 
-    /// Gives the sketch of all scopes.
+    /// Returns the IBLT of all scope digests.
     pub(crate) fn sketch(&mut self, replica: &Replica) -> Arc<Sketch> {
         self.summary(replica).sketch().clone()
     }
 
-    /// Follows a commit in the summary, if there is one.
+    /// Updates the summary after a commit, if it has been built.
     pub(crate) fn follow_all(&mut self, changed: &[Scope], replica: &Replica) {
         if let Some(summary) = &mut self.summary {
             summary.follow(changed, replica);
         }
     }
 
-    /// Gives the summary. The first call reads all scopes.
+    /// Returns the summary. The first call builds it from all scopes.
     fn summary(&mut self, replica: &Replica) -> &mut Summary {
         let kept = self.summary.take().filter(|summary| summary.is_of(replica));
         self.summary.insert(kept.unwrap_or_else(|| Summary::of(replica)))
@@ -128,9 +130,10 @@ impl OwnHoldings {
     }
 }
 
-/// Telling peers.
+/// Sending version vectors.
 impl OwnHoldings {
-    /// Sends a peer the vector of a scope. A demand to start the scope again leaves out what the store lost.
+    /// Sends a peer this node's version vector of a scope. With `Ask::Restart`, the vector omits the events that the
+    /// local store lost.
     pub(crate) fn tell(
         &mut self,
         session: &mut Session,
@@ -146,7 +149,7 @@ impl OwnHoldings {
         } else if !self.told_less.is_empty() {
             self.told_less.remove(&(scope.clone(), session.id));
         }
-        // Of more chains than a frame takes, the rest was not told.
+        // A frame has at most `CHAINS_MAX` chains, so record only those as sent.
         let told = if own.len() > CHAINS_MAX { Arc::new(own.iter().take(CHAINS_MAX).collect()) } else { own };
         if ask == Ask::Reply {
             session.scopes.tell(scope, told.clone());
@@ -157,7 +160,7 @@ impl OwnHoldings {
         session.send(&Frame::Vector { scope: scope.clone(), vector, ask }, Class::Control, out);
     }
 
-    /// Tells peers all that this node holds of a scope, once nothing of it is missing. They were told less before.
+    /// Sends the full version vector to the peers that got a reduced one, once the scope is repaired.
     pub(crate) fn tell_the_rest(
         &mut self,
         sessions: &mut Sessions,
@@ -176,7 +179,7 @@ impl OwnHoldings {
     }
 }
 
-/// Describes in short what this node holds of a scope now. `own` is its vector.
+/// Returns the current event count and short digest of a scope. `own` is its version vector.
 pub(crate) fn held_now(scope: &Scope, own: &Vector, replica: &Replica) -> Held {
     Held { events: own.events(), digest: first_bytes(&replica.digest(scope).0) }
 }

@@ -1,7 +1,7 @@
-//! Sending events: whose turn it is, what goes into a frame, and what several peers can share.
+//! Sending events: round-robin scheduling of peers, frame assembly, and sharing of reads between peers.
 //!
-//! The log is the queue. A peer that lags is a cursor in it. A window bounds what is on its way to each peer. Another
-//! limit bounds what one call reads for all of them. Peers take turns.
+//! The log is the send queue, and a lagging peer is a cursor in it. A window bounds the data in flight to each peer,
+//! and a work budget bounds what one call reads for all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,34 +25,34 @@ use crate::proto::session::queue::{Cursor, Places};
 use crate::proto::status::Counters;
 use crate::proto::this_node::ThisNode;
 
-/// Most scopes of which one frame carries events.
+/// Maximum number of scopes whose events one frame carries.
 const FRAME_PARTS_MAX: usize = 256;
-/// What a read costs at least, in bytes.
+/// Minimum cost in bytes that a log read is charged against the work budget.
 const READ_BYTES_MIN: usize = 256;
-/// A commit of so many events shows that many write at once.
+/// Minimum number of events in one commit that indicates a burst of writes.
 const BURST_EVENTS_MIN: u64 = 4;
 /// Shortest time between two pushes in a burst, in milliseconds.
 const GATHER_MS: u64 = 50;
 
-/// Sends events to all peers in turns.
+/// The round-robin scheduler that sends events to all peers.
 pub(crate) struct Sender {
-    /// The log position of the last commit that was sent on.
+    /// The log position as of the last commit that was pushed.
     position: u64,
-    /// Sessions with something to send and room for it.
+    /// Sessions that may have events to send and an open window.
     ready: BTreeSet<SessionId>,
-    /// The session that had the last turn.
+    /// The session that was served last.
     turn: SessionId,
-    /// Sessions that have used up their rate or gather a burst, by the time at which they may go on.
+    /// Sessions paused by their rate limit or by burst batching, ordered by the time at which they resume.
     paced: BTreeSet<(u64, SessionId)>,
-    /// The time of the last push, which may be yet to come.
+    /// Time of the last push, or of the next one if it is already scheduled.
     pushed_ms: Option<u64>,
-    /// The last event of each chain that came from a hub, until every hub's cursor has passed it.
+    /// Highest sequence number per chain that was received from a hub, kept until every hub's cursor has passed it.
     via_hubs: BTreeMap<Scope, BTreeMap<ChainId, u64>>,
     codec: Codec,
     counters: Counters,
 }
 
-/// What there is to send.
+/// Tracking of pending work.
 impl Sender {
     pub(crate) fn new() -> Self {
         Self {
@@ -67,15 +67,15 @@ impl Sender {
         }
     }
 
-    /// Follows the log to a position. Returns the position before.
+    /// Sets the log position, and returns the previous one.
     pub(crate) fn advance(&mut self, position: u64) -> u64 {
         std::mem::replace(&mut self.position, position)
     }
 
-    /// Notes a commit of so many events that peers want. Returns the time of its push, if that has to wait.
+    /// Records a commit of `events` events. Returns the time to which its push is delayed, if any.
     ///
-    /// Each frame costs a peer a flush. So the commits of a burst travel together, and all peers share their frames. A
-    /// single write never waits, unless it follows a burst at once.
+    /// Each frame costs the peer an fsync, so the commits of a burst are batched and all peers share their frames. A
+    /// single write is never delayed, unless it directly follows a burst.
     pub(crate) fn gather(&mut self, events: u64, now_ms: u64) -> Option<u64> {
         let at_ms = match self.pushed_ms {
             Some(planned_ms) if planned_ms > now_ms => planned_ms,
@@ -86,7 +86,7 @@ impl Sender {
         (at_ms > now_ms).then_some(at_ms)
     }
 
-    /// Gives a session no turn before a time.
+    /// Pauses sending to a session until `until_ms`, unless it is already paused.
     pub(crate) fn pause(&mut self, session: &mut Session, until_ms: u64) {
         if session.flow.paced_until_ms.is_none() {
             session.flow.paced_until_ms = Some(until_ms);
@@ -94,7 +94,7 @@ impl Sender {
         }
     }
 
-    /// Has a session take part in the turns.
+    /// Marks a session as ready to send.
     pub(crate) fn wake(&mut self, id: SessionId) {
         self.ready.insert(id);
     }
@@ -105,19 +105,20 @@ impl Sender {
         session.flow.paced_until_ms.map(|at_ms| self.paced.remove(&(at_ms, session.id)));
     }
 
-    /// Notes that a hub sent an event. Other hubs get it from there, so this node does not push it to them.
+    /// Records that an event came from a hub. That hub delivers it to the other hubs, so this node does not push it to
+    /// them.
     pub(crate) fn note_via_hub(&mut self, scope: Scope, chain: ChainId, seq: u64) {
         let last = self.via_hubs.entry(scope).or_default().entry(chain).or_default();
         *last = seq.max(*last);
     }
 
-    /// Forgets what came from hubs of a scope.
+    /// Drops the record of which of a scope's events came from hubs.
     pub(crate) fn leave(&mut self, scope: &Scope) {
         self.via_hubs.remove(scope);
     }
 
-    /// Forgets what came from hubs once no cursor of a hub can meet it any more. `uncommitted` lists the sessions whose
-    /// events wait for a commit.
+    /// Drops the record of which events came from hubs once no hub's cursor can reach them. `uncommitted` lists the
+    /// sessions whose events await a commit.
     pub(crate) fn drop_passed(&mut self, sessions: &Sessions, uncommitted: &BTreeSet<SessionId>) {
         let is_idle = self.ready.is_empty() && !self.via_hubs.is_empty();
         if !is_idle || uncommitted.iter().any(|id| sessions.hub_ids().contains(id)) {
@@ -129,19 +130,19 @@ impl Sender {
     }
 }
 
-/// Turns.
+/// Scheduling.
 impl Sender {
-    /// Tells whether some session can go on at once.
+    /// Returns whether any session can send immediately.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Tells when the first session may go on that has used up its rate.
+    /// Returns when the first paused session resumes.
     pub(crate) fn next_timeout(&self) -> Option<u64> {
         self.paced.first().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Gives those their turn again whose rate allows it.
+    /// Marks the sessions whose pause has ended as ready.
     pub(crate) fn resume_paced(&mut self, sessions: &mut Sessions, now_ms: u64) {
         while let Some((at_ms, id)) = self.paced.first().copied()
             && at_ms <= now_ms
@@ -154,7 +155,7 @@ impl Sender {
         }
     }
 
-    /// Sends what peers lack, in turns, until nothing can be sent or `work_bytes_max` of the log are read.
+    /// Sends pending events round-robin, until no session can send or `work_bytes_max` of the log have been read.
     pub(crate) fn pump(
         &mut self,
         work_bytes_max: usize,
@@ -183,8 +184,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Sends one frame of events to a peer. Returns the bytes that it cost, or `None` if there is nothing to send or no
-    /// room.
+    /// Sends one event frame to a peer. Returns its cost in log bytes, or `None` if nothing is pending, the window is
+    /// full or the session is paused.
     fn send_one(
         &mut self,
         session: &mut Session,
@@ -244,13 +245,13 @@ impl Sender {
     }
 }
 
-/// Counts.
+/// Counters.
 impl Sender {
     pub(crate) fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// Counts a search of the log for the place from which to send a scope.
+    /// Counts a log search for the position from which to send a scope.
     pub(crate) fn note_search(&mut self) {
         self.counters.log_searches += 1;
     }
@@ -265,7 +266,7 @@ fn send_parts(
     out: &mut Vec<Output>,
 ) {
     let Some(class) = parts.first().map(|part| Class::from(&part.scope)) else { return };
-    // As long as there is more to send, the next frame builds on this one.
+    // While there is more to send, keep this frame as compression context for the next.
     let keep = !session.queue.pending().is_empty();
     session.flow.sent = if keep { body.next.clone() } else { Prefix::default() };
     let mut heads = Vec::with_capacity(parts.len());
@@ -303,30 +304,31 @@ fn has_sent_all(session: &mut Session, node: &ThisNode, replica: &Replica) -> bo
         Some(Interest::Scopes(listed)) => replica.is_catching_up() && listed.iter().any(is_provisional),
         Some(Interest::All) | None => replica.is_catching_up(),
     };
-    // A site's node adds scopes during a session, and has queued nothing of them until the peer has answered.
+    // A site's node may add scopes during a session, and queues nothing for them until the peer has replied.
     let mut own = node.config.interest.listed().filter(|scope| session.takes(scope));
     !shares_provisional && session.queue.left_to_others.is_empty() && own.all(is_sent)
 }
 
-/// What one frame carries of one scope.
+/// The log entries of one scope in an event frame.
 struct Part {
     scope: Scope,
     after: u64,
     entries: Vec<Entry>,
-    /// Whether these are all entries that were read.
+    /// Whether no entry of the read was filtered out.
     whole: bool,
 }
 
-/// What one call has read of the log. Peers at the same place share the reading, the compression and the bytes.
+/// Per-call cache of log reads and encoded frame bodies, so that peers at the same position share the read and the
+/// compression.
 #[derive(Default)]
 struct Reads {
-    /// By scope, place, and how much is read.
+    /// Log reads by scope, start position and size limit.
     logs: BTreeMap<(Scope, u64, usize), SharedRead>,
-    /// By what the body builds on and what it carries.
+    /// Encoded bodies by compression context and content.
     bodies: BTreeMap<(u64, Vec<Stretch>), EventsBody>,
 }
 
-/// Of one scope, where entries begin and how many they are.
+/// A range of a scope's log: the scope, the start position and the number of entries.
 type Stretch = (Scope, u64, usize);
 
 struct SharedRead {

@@ -1,10 +1,9 @@
-//! What an operator should know: a disk that was rolled back, and two live nodes with one key.
+//! Conditions for operators: a disk that was rolled back, and two live nodes with one key.
 //!
-//! A data directory that was copied makes two nodes with one key. A node that was killed and started again has two
-//! sessions for a while, too. The transport keeps that of the dead run until it gives it up. So the engine reports two
-//! runs only once their sessions have lasted side by side for longer than that. It takes the report back when one of
-//! them ends. A node that crashes again and again leaves many sessions behind, and none of them lasts so long beside
-//! another.
+//! Copying a data directory creates two nodes with one key. A node that was killed and restarted also has two sessions
+//! for a while, until the transport times out the dead one. The engine therefore reports a duplicate key only once two
+//! writer epochs have had overlapping sessions for longer than that, and clears the condition when one ends. A
+//! crash-looping node leaves many sessions behind, but none overlaps another for so long.
 
 use std::collections::BTreeMap;
 
@@ -18,12 +17,13 @@ use crate::proto::output::Output;
 use crate::proto::status::{CONDITIONS_MAX, Condition};
 use crate::proto::this_node::ThisNode;
 
-/// The conditions of a node.
+/// The raised conditions of a node, and the pending duplicate-key checks.
 #[derive(Debug, Default)]
 pub(crate) struct Conditions {
     /// The conditions, oldest first.
     raised: Vec<Condition>,
-    /// Keys of which two runs have a session, by when that is reported; `None` once it was.
+    /// Keys with sessions from two writer epochs, each with the time at which to raise the condition, or `None` once
+    /// raised.
     twins: BTreeMap<Author, Option<u64>>,
 }
 
@@ -43,8 +43,8 @@ impl Conditions {
         out.push(Output::Condition(condition));
     }
 
-    /// Looks for this node's own history in the vector of a peer. A peer that holds more of it shows that the own disk
-    /// lost it.
+    /// Raises a condition if a peer's version vector has events of this node's own key that this node lacks, which
+    /// shows that its disk lost them.
     pub(crate) fn check_own_history(
         &mut self,
         scope: &Scope,
@@ -65,13 +65,13 @@ impl Conditions {
     }
 }
 
-/// Runs of one key.
+/// Duplicate-key detection.
 impl Conditions {
-    /// Notes that a session with a key began or ended. `since_ms` says since when two runs of the key have sessions, if
-    /// two have.
+    /// Updates the duplicate-key state after a session with `key` began or ended. `since_ms` is when two of its writer
+    /// epochs began to overlap, if they do.
     pub(crate) fn runs_changed(&mut self, key: Author, since_ms: Option<u64>, node: &ThisNode) {
         match since_ms {
-            // A report stays for as long as there are two.
+            // The condition stays raised while the overlap lasts.
             Some(_) if self.twins.get(&key) == Some(&None) => {}
             Some(since_ms) => {
                 self.twins.insert(key, Some(since_ms + node.limits().twins_ms));
@@ -84,7 +84,7 @@ impl Conditions {
         }
     }
 
-    /// Reports the keys whose runs have lasted side by side for long enough.
+    /// Raises the condition for the keys whose writer epochs have overlapped for long enough.
     pub(crate) fn report_twins(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         let is_due = |due_ms: &Option<u64>| due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         let due: Vec<Author> =
@@ -95,7 +95,7 @@ impl Conditions {
         }
     }
 
-    /// Tells when the next report is due.
+    /// Returns when the next duplicate-key condition is due.
     pub(crate) fn next_timeout(&self) -> Option<u64> {
         self.twins.values().copied().flatten().min()
     }

@@ -1,4 +1,4 @@
-//! What an engine keeps in memory for its peers.
+//! Memory accounting for the engine's per-peer state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,26 +13,25 @@ use crate::proto::session::Session;
 use crate::proto::session::queue::{Cursor, InFlight};
 use crate::proto::session::scopes::ScopeSync;
 
-/// What sessions keep, counted; vectors that are shared count once.
+/// Counts and estimated size of the engine's per-peer state. Shared version vectors count once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Footprint {
-    /// Sessions.
+    /// Number of sessions.
     pub sessions: usize,
-    /// Scopes of which something is noted of a peer, over all sessions.
+    /// Number of per-scope sync states, over all sessions.
     pub scopes: usize,
-    /// Chains in vectors, the engine's own included.
+    /// Number of chains in all version vectors, including this node's own.
     pub chains: usize,
-    /// Places in the log from which a scope is still to be sent.
+    /// Number of log cursors of scopes with events still to send.
     pub cursors: usize,
-    /// Bytes of frames that are sent and not acknowledged; the frames themselves are not kept.
+    /// Bytes of frames that are sent but not acknowledged. The frames themselves are not retained.
     pub in_flight_bytes: usize,
-    /// About how many bytes of memory this takes: entries by their size, without what allocators and
-    /// trees add.
+    /// Estimated memory use in bytes, excluding the overhead of allocators and trees.
     pub bytes: usize,
 }
 
 impl Engine {
-    /// Counts what is kept for peers. Costs a visit of every session.
+    /// Measures the engine's per-peer state. Visits every session.
     pub fn footprint(&self) -> Footprint {
         let mut found = Footprint::default();
         let mut seen = BTreeSet::new();

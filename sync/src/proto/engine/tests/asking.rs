@@ -1,4 +1,4 @@
-//! Where an event is, as engines say: of their own peers, and of those of other hubs that they ask.
+//! Delivery status of events, for an engine's own peers and by queries to other hubs.
 
 use driftless_core::ids::Author;
 
@@ -7,7 +7,7 @@ use crate::proto::frame::inquiry::ANSWER_ENTRIES_MAX;
 use crate::proto::session::inquiries::{INQUIRIES_PER_MINUTE, OPEN_INQUIRIES_MAX};
 use crate::proto::{Answer, EventPlace, PeerDelivery, PeerKind, Question};
 
-/// Two hubs that are connected, a store at each.
+/// Returns two connected hubs with one edge each.
 fn fleet() -> (Table, [usize; 4]) {
     let mut world = Table::set();
     let eu = world.hub("hub-eu", HUB_EU, 1);
@@ -72,7 +72,7 @@ fn a_hub_that_lacks_an_event_says_so_of_its_sites() {
     let (mut world, [eu, us, ..]) = fleet();
     world.write(eu, Kind::Profile, "base", 1);
     let place = last(&world, eu, "profiles/acme");
-    // The question overtakes the event in this test only, because the hub does not commit what it takes.
+    // The query overtakes the event only because this hub's commits are disabled.
     world.nodes[us].commits = false;
     let said = deliveries(&mut world, eu, us, about(&place, "store-2"));
     assert_eq!(said[0].delivery, Delivery::NotHere);
@@ -146,7 +146,7 @@ fn reach_tells_who_wants_and_who_holds() {
 #[test]
 fn a_run_that_died_does_not_speak_for_a_node_that_is_back() {
     let (mut world, [eu, _, one, _]) = fleet();
-    // Its machine lost power: the hub has not noticed yet when the next run connects.
+    // The node lost power, and reconnects before the hub has noticed.
     world.links.retain(|(node, _), (peer, _)| *node != one && *peer != one);
     let again = world.edge("store-1", STORE_1, 2);
     world.write(eu, Kind::Profile, "base", 1);
@@ -185,7 +185,7 @@ fn a_peer_that_asks_too_much_hears_so_and_unasked_answers_end_the_session() {
     let bytes = frame::encode(number, &Frame::Answer { number: 1, answer: Answer::Busy });
     world.input(eu, Input::Frame { session, bytes });
     assert!(world.reason(eu, us).contains("answer out of turn"), "{}", world.reason(eu, us));
-    // A store asks nobody anything.
+    // Edges may not send queries.
     let session = world.session(eu, one);
     let number = world.nodes[eu].engine.sessions.get(&session).unwrap().next_received;
     let bytes = frame::encode(number, &Frame::Inquiry { number: 1, question: about(&place, "store-2") });

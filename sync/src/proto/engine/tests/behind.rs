@@ -1,4 +1,4 @@
-//! Peers that come back and have only missed something, or written something, meanwhile.
+//! Reconnecting peers of which only one side has new events in a scope.
 
 use driftless_core::name::Kind;
 use driftless_core::replica::ClosingPolicy;
@@ -45,7 +45,7 @@ fn events_follow_the_greeting_at_once_and_no_vector_is_needed() {
     world.connect(edge, hub);
     let frames = world.carried.iter().map(|(_, bytes)| frame::decode(bytes).unwrap().1);
     assert_eq!(frames.filter(|frame| matches!(frame, Frame::Vector { .. })).count(), 0);
-    // The edge greets, the hub answers with its greeting and what the edge lacks, and then the edge does.
+    // The edge sends `Hello`, the hub replies with its own and the missing events, and then the edge sends its events.
     let turns: Vec<_> = world.carried.chunk_by(|(a, _), (b, _)| a == b).take(3).collect();
     let carries_events = |turn: &&[((usize, usize), Vec<u8>)]| turn.iter().any(|(_, bytes)| is_events(bytes));
     assert_eq!(turns.iter().map(carries_events).collect::<Vec<_>>(), [false, true, true]);
@@ -91,7 +91,7 @@ fn writes_during_the_greetings_arrive() {
 
 #[test]
 fn changes_from_elsewhere_during_the_greetings_are_no_fault() {
-    // What the edge lacks reaches it from another node of its site before the hub's answer does.
+    // The edge gets the missing events from another node of its site before the hub's reply.
     let (mut world, hub, edge) = parted();
     world.write(hub, Kind::Override, "store-1.ops", 2);
     world.start(edge, hub);
@@ -99,7 +99,8 @@ fn changes_from_elsewhere_during_the_greetings_are_no_fault() {
     world.run();
     assert_in_sync(&world, hub, edge);
 
-    // It closes its earlier boots, so that it holds less than it said, and the hub hears that by another way.
+    // The edge fences its earlier writer epochs, so it stores less than it advertised, and the hub learns that another
+    // way.
     let (mut world, hub, edge) = parted();
     for started_ms in 2..6 {
         let disk = world.nodes[edge].replica.store().fork();
@@ -118,7 +119,7 @@ fn changes_from_elsewhere_during_the_greetings_are_no_fault() {
     assert_in_sync(&world, hub, edge);
 }
 
-/// Gives one node all that another one holds of their site, as a third one would.
+/// Copies all of the site's events from one node to another, as a third node would relay them.
 fn hand_over(world: &mut Table, from: usize, to: usize) {
     let site = Scope::site("acme", "store-1");
     let read = world.nodes[from].replica.log(&site, 0, 1 << 20).unwrap();

@@ -1,18 +1,18 @@
-//! Filling an empty edge over a slow link: how many bytes, and in which order.
+//! Initial sync of an empty edge over a slow link: bytes transferred, and their order.
 
 use super::star::{HUB, Star};
 use super::*;
 
-/// What a link of 50 kbit/s carries.
+/// Throughput of a 50 kbit/s link, in bytes per second.
 const SLOW: u64 = 6_250;
 const LATENCY_MS: u64 = 60;
 const EDGE: usize = 1;
 
-/// What UDP, QUIC and its acknowledgements add to a full stream, in percent: 28 bytes a datagram and
-/// about 30 of QUIC in it for 1,200 bytes, and one small datagram back for every two.
+/// Overhead of UDP and QUIC on a saturated stream, in percent: 28 bytes per datagram, about 30 of QUIC per 1,200 bytes,
+/// and one small acknowledgement for every two datagrams.
 const TRANSPORT_PERCENT: usize = 9;
 
-/// An edge that wants everything of the corpus, and the hub that has it.
+/// An empty edge whose interest is the whole corpus, and the hub that stores it.
 struct Join {
     star: Star,
     json_compressed: usize,
@@ -27,7 +27,7 @@ fn everything(site: &str) -> Interest {
 }
 
 impl Join {
-    /// Ten thousand documents, each written once, so many to a commit.
+    /// Creates 10,000 documents, each written once, with `group` documents per commit.
     fn new(group: usize) -> Self {
         let mut star = Star::new(1, everything, Limits::default());
         let mut json = vec![];
@@ -38,7 +38,7 @@ impl Join {
                 json.push(b'\n');
             }
         };
-        // What the site said of itself while it had a disk.
+        // The documents that the site wrote before it lost its disk.
         let mut former = Star::new(1, everything, Limits::default());
         former.connect(EDGE, 1 << 30, 0);
         former.pass(1_000);
@@ -62,7 +62,7 @@ impl Join {
         Self { star, json_compressed, events, groups }
     }
 
-    /// What the edge may cost.
+    /// Returns the byte budget for the edge's initial sync.
     fn bytes_max(&self) -> usize {
         self.json_compressed * 5 / 4 + 20 * self.events + 64 * self.groups
     }
@@ -76,7 +76,7 @@ impl Join {
         assert!(finished.is_some(), "ten thousand documents arrive within an hour");
     }
 
-    /// Bytes of frames both ways, and what the transport adds.
+    /// Returns the frame bytes in both directions, plus transport overhead.
     fn bytes(&self) -> usize {
         self.star.bytes(EDGE) * (100 + TRANSPORT_PERCENT) / 100
     }
@@ -98,7 +98,7 @@ fn an_empty_edge_joins_for_little_more_than_its_documents() {
         let max = join.bytes_max();
         let of = (join.json_compressed, join.events, join.groups);
         assert!(bytes <= max, "{bytes} bytes, {max} allowed for {of:?}");
-        // The link was kept busy: the window is no brake.
+        // The link stayed saturated, so the send window did not throttle it.
         let ms_min = (bytes * 100 / (100 + TRANSPORT_PERCENT)) as u64 * 1_000 / SLOW;
         assert!(join.star.now_ms() <= ms_min * 5 / 4, "{} ms, {ms_min} ms of sending", join.star.now_ms());
     }

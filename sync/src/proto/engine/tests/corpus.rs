@@ -1,4 +1,4 @@
-//! Ten thousand documents such as a store holds: profiles, its own machines, releases of its apps.
+//! A corpus of 10,000 documents typical of a retail store: profiles, its machines, and releases of its apps.
 
 use driftless_core::name::{Document, Kind};
 use serde_json::{Value, json};
@@ -34,13 +34,13 @@ impl Written {
     }
 }
 
-/// What operators write for all: profiles of about 1 KB.
+/// Returns the operators' profiles, of about 1 KB each.
 pub(super) fn profiles() -> Vec<Written> {
     let mut random = Random::new(1);
     (0..PROFILES).map(|number| profile(number, &mut random)).collect()
 }
 
-/// What `store-1` says of its machines.
+/// Returns the `Machine` documents that `store-1` reports.
 pub(super) fn machines() -> Vec<Written> {
     let mut random = Random::new(2);
     (0..MACHINES).map(|number| machine(number, &mut random)).collect()
