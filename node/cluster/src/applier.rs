@@ -1,4 +1,4 @@
-//! The owner of all state: it connects, makes a pass whenever something has changed, and reports.
+//! The reconciliation loop, which owns all state: it connects, runs a pass after each change, and publishes a report.
 
 mod apps;
 mod health;
@@ -28,17 +28,17 @@ use crate::live::{Live, Watched};
 use crate::problem::{Pauses, Problem, Retry};
 use crate::{Content, Goal, Options, Report};
 
-/// Time for which events are gathered, so that a burst makes one pass.
+/// Debounce interval, so that a burst of watch events causes a single pass.
 const SETTLE: Duration = Duration::from_millis(50);
-/// Longest time between two passes. Files of Secrets change without an event.
+/// Maximum interval between passes. It is needed because the source files of Secrets change without a watch event.
 const PASS_EVERY: Duration = Duration::from_secs(10);
 const RECONNECT: Pauses = (Duration::from_millis(200), Duration::from_secs(5));
-/// Longest wait for the server when the process ends.
+/// Timeout for releasing the Lease at shutdown.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most restorations that wait for the edge, and most differences in a report.
+/// Maximum number of drifted fields, and of restorations not yet forwarded to the edge, in a report.
 const DRIFT_MAX: usize = 256;
 
-/// The process of one node.
+/// State of the cluster reconciler on one node.
 pub(crate) struct Applier {
     options: Options,
     kubernetes: Arc<dyn Kubernetes>,
@@ -49,21 +49,21 @@ pub(crate) struct Applier {
     modes: Modes,
     live: Live,
     lease: Lease,
-    /// The parent of the ApplySet, or null, and its content.
+    /// The ApplySet's parent Secret (null if it does not exist), and its parsed content.
     parent: Arc<Value>,
     set: ApplySet,
-    /// Since when this node waits for a holder that knows less.
+    /// Time since which this node has had a newer desired state than the Lease holder.
     ahead_since: Option<Instant>,
     planning: planning::Planning,
     objects: BTreeMap<ObjectKey, object::Memory>,
     troubles: BTreeMap<ObjectKey, health::Trouble>,
     /// The last failure of hooks, by app.
     failed_hooks: BTreeMap<String, hooks::Failed>,
-    /// Objects that pruning has to look at again.
+    /// Obsolete objects that could not be pruned yet, with the time of the next attempt.
     left: BTreeMap<ObjectKey, Retry>,
-    /// The time of the next pass.
+    /// Time at which the next pass is due.
     wake: Instant,
-    /// The report of the pass under way.
+    /// Report being built by the current pass.
     report: Report,
 }
 
@@ -91,7 +91,7 @@ impl Applier {
         }
     }
 
-    /// Runs until the sender of the goals is gone.
+    /// Runs the reconciliation loop until the sender of `goals` is dropped.
     pub(crate) async fn run(
         &mut self,
         mut goals: watch::Receiver<Option<Arc<Goal>>>,
@@ -123,14 +123,14 @@ impl Applier {
         }
     }
 
-    /// Gives the Lease up, so that another node need not wait for its end.
+    /// Releases the Lease at shutdown, so that another node need not wait for it to expire.
     pub(crate) async fn end(&mut self) {
         if !matches!(timeout(END_TIMEOUT, self.release()).await, Ok(Ok(()))) {
-            tracing::warn!("the Lease could not be given up; other nodes wait until it ends");
+            tracing::warn!("cannot release the Lease; other nodes must wait until it expires");
         }
     }
 
-    /// Makes one pass, as far as this node may.
+    /// Runs one reconciliation pass. Applies and prunes only if this node holds the Lease.
     async fn step(&mut self, goal: Option<Arc<Goal>>) -> Result<(), Lost> {
         self.wake = Instant::now() + PASS_EVERY;
         self.report = Report { restored: std::mem::take(&mut self.report.restored), ..Report::default() };
@@ -200,14 +200,15 @@ impl Applier {
         Ok(())
     }
 
-    /// Forgets what may no longer be true. The cluster may come back with other data.
+    /// Discards cached cluster state and Lease ownership, because the cluster may have different data after a
+    /// reconnect.
     fn disconnect(&mut self) {
         self.live = Live::new(Arc::clone(&self.kubernetes));
         self.lease.give_up();
         self.planning.disconnect();
     }
 
-    /// Sends a write. It first makes sure that this node still holds the Lease.
+    /// Sends a write request, after renewing the Lease if that is due. Fails if this node does not hold it.
     async fn write(&mut self, verb: Verb, path: &str, body: &Value) -> Answer {
         self.renew().await?;
         if self.live.catch_up()? {
@@ -220,7 +221,8 @@ impl Applier {
         self.kubernetes.send(Verb::Get, path, &Value::Null).await
     }
 
-    /// Deletes this very object, and no later one of its name. Returns why the server refused.
+    /// Deletes an object with a UID precondition, so that a recreated one of the same name is safe. Returns a problem
+    /// if the server rejects the request.
     async fn delete(
         &mut self,
         resource: &Resource,
@@ -244,7 +246,7 @@ impl Applier {
         }
     }
 
-    /// Returns the members of the ApplySet that have a kind.
+    /// Returns the watch selector for the ApplySet's members of one kind.
     fn members(&self, resource: &Resource) -> Watched {
         Watched::labelled(resource.clone(), PART_OF, &self.id)
     }
@@ -253,7 +255,8 @@ impl Applier {
         self.wake = self.wake.min(at);
     }
 
-    /// Returns a problem that has lasted since a time. Within the grace time, it may still go away by itself.
+    /// Returns `problem` as progressing while it is within the grace period that began at `since`, and as failed
+    /// afterwards.
     fn aged(&mut self, problem: &Problem, since: Instant) -> Problem {
         let ends = since + self.options.grace;
         if Instant::now() >= ends {

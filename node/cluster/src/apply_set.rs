@@ -1,7 +1,8 @@
-//! The ApplySet: which objects are ours, and what the node that last changed them knew.
+//! The ApplySet, which tracks the objects that Driftless manages and the desired state last applied.
 //!
-//! The parent is a Secret, in the form of KEP-3659, so kubectl can find the members. Its data is a [`Record`]. A node
-//! writes the parent before it makes an object of a further kind, so a crash leaves no object that pruning misses.
+//! The parent is a Secret in the format of KEP-3659, so kubectl can find the members. Its data is an
+//! [`ApplySetRecord`]. The parent is updated before the first object of a new kind is created, so a crash never leaves
+//! an object that pruning would miss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,24 +17,26 @@ use sha2::{Digest as _, Sha256};
 use crate::fields::{annotation, text};
 use crate::plan::Part;
 
-/// Name of the parent, the Lease and the field manager.
+/// Name of the ApplySet parent, the Lease and the field manager.
 pub(crate) const NAME: &str = "driftless";
-/// Label of each member, with the set's id.
+/// Label on each member, whose value is the ApplySet's id.
 pub(crate) const PART_OF: &str = "applyset.kubernetes.io/part-of";
-/// Annotation of each member, with its key. Controllers and people copy labels to objects that we did not make.
+/// Annotation on each member with its own key. It proves ownership, because controllers and users copy labels to other
+/// objects.
 pub(crate) const KEY: &str = "driftless.dev/object";
-/// Annotation of each member, with its app.
+/// Annotation on each member with the name of its app.
 pub(crate) const APP: &str = "driftless.dev/app";
-/// Annotation of each member, with its [`crate::fields::Mark`].
+/// Annotation on each member with its [`crate::fields::AppliedHashes`].
 pub(crate) const MARK: &str = "driftless.dev/applied";
-/// Annotation of a member that existed before. Pruning never deletes it.
+/// Annotation on a member that existed before Driftless adopted it. Pruning never deletes such an object.
 pub(crate) const ADOPTED: &str = "driftless.dev/adopted";
-/// Annotation of the parent, with which a person lets a node go on that knows less.
+/// Annotation on the parent with which an operator lets the named node proceed, although its desired state is older or
+/// for another site.
 const OVERRULE: &str = "driftless.dev/overrule";
 const KINDS: &str = "applyset.kubernetes.io/contains-group-kinds";
 const NAMESPACES: &str = "applyset.kubernetes.io/additional-namespaces";
 
-/// The content of the parent.
+/// Parsed content of the ApplySet's parent Secret.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ApplySet {
     /// Group and kind of the members.
@@ -42,35 +45,35 @@ pub(crate) struct ApplySet {
     pub(crate) record: Record,
 }
 
-/// What the parent holds beside the fields of the specification.
+/// Driftless's own state in the ApplySet parent, in addition to the fields of KEP-3659.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
     /// The site, as `NAMESPACE/NAME`.
     pub(crate) site: String,
-    /// The hash of the goal.
+    /// Hash of the desired cluster state that was last recorded.
     pub(crate) goal: String,
     pub(crate) known: Knowledge,
     pub(crate) apps: BTreeMap<String, Installed>,
 }
 
-/// What the cluster has to know of an app after a restart, and after the app has left the goal.
+/// Persistent state of an installed app, needed after a restart and to uninstall it once it is no longer desired.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Installed {
     pub(crate) needs: BTreeSet<String>,
     /// The revision whose hooks run or have run. It is empty for a release without hooks.
     pub(crate) revision: String,
-    /// Tells this run of the hooks from earlier ones.
+    /// Id that distinguishes this run of the hooks from earlier ones.
     pub(crate) run: String,
-    /// The events whose hooks have not all succeeded.
+    /// Helm hook events, such as `pre-install`, whose hooks have not all succeeded yet.
     pub(crate) pending: BTreeSet<String>,
     pub(crate) delete_hooks: Vec<Value>,
     pub(crate) is_leaving: bool,
 }
 
 impl ApplySet {
-    /// Returns the id of the set whose parent lies in this namespace.
+    /// Returns the KEP-3659 id of the ApplySet whose parent is in `namespace`.
     pub(crate) fn id(namespace: &str) -> String {
         format!(
             "applyset-{}-v1",
@@ -78,7 +81,7 @@ impl ApplySet {
         )
     }
 
-    /// Reads a parent. The error says why it is not ours.
+    /// Parses a parent Secret, or returns why it is not a Driftless ApplySet.
     pub(crate) fn read(parent: &Value) -> Result<Self, String> {
         let bytes = STANDARD.decode(text(&parent["data"]["record"])).map_err(|error| error.to_string())?;
         let list = |key| annotation(parent, key).split(',').filter(|part| !part.is_empty());
@@ -90,7 +93,8 @@ impl ApplySet {
         })
     }
 
-    /// Returns the parent that replaces `live`. It has used up an overruling.
+    /// Builds the parent Secret that replaces `live`. It omits the overrule annotation, which therefore applies only
+    /// once.
     pub(crate) fn parent(&self, namespace: &str, live: &Value) -> Value {
         let kinds =
             self.kinds.iter().map(|(group, kind)| format!("{kind}.{group}").trim_end_matches('.').to_owned());
@@ -112,7 +116,8 @@ impl ApplySet {
         })
     }
 
-    /// Returns why a node with this goal may change nothing.
+    /// Returns why a node with this desired state must not change the cluster: it belongs to another site, or has a
+    /// newer state.
     pub(crate) fn objection(&self, parent: &Value, goal: &Goal) -> Option<String> {
         let record = &self.record;
         let why = if is_overruled(parent, goal) || record.site.is_empty() {
@@ -132,7 +137,8 @@ impl ApplySet {
         ))
     }
 
-    /// Records a goal. How far a node knows the fleet changes often, and is worth a write only with another goal.
+    /// Records a desired cluster state. The node's replication progress changes often, so it is updated only together
+    /// with the desired state.
     pub(crate) fn take_up(&mut self, goal: &Goal) {
         if self.record.goal != goal.hash || self.record.site != site_of(goal) {
             (self.record.site, self.record.goal, self.record.known) =
@@ -140,13 +146,14 @@ impl ApplySet {
         }
     }
 
-    /// Records the release of an app, and which of its hooks have to run. `run` is new with each write of the parent.
+    /// Records an app's release and the hook events that must run for it. `run` must be unique to each write of the
+    /// parent.
     pub(crate) fn install(&mut self, part: &Part, run: &str) {
         let last = self.record.apps.remove(&part.name).filter(|last| !last.is_leaving);
         let revision = if part.hooks.is_empty() { "" } else { &part.revision };
         let mut now = last.clone().unwrap_or_default();
         if last.as_ref().is_none_or(|last| last.revision != revision) {
-            // An install that has not ended goes on with the new release.
+            // An unfinished install continues as an install with the new release.
             let lacks = |event: &str| last.as_ref().is_none_or(|last| last.pending.contains(event));
             let pre = if lacks("pre-install") { "pre-install" } else { "pre-upgrade" };
             let post =
@@ -162,14 +169,14 @@ impl ApplySet {
         self.record.apps.insert(part.name.clone(), now);
     }
 
-    /// Notes the kind and the namespace of a member.
+    /// Adds a member's kind and namespace to the ApplySet.
     pub(crate) fn include(&mut self, key: &ObjectKey) {
         self.kinds.insert((key.group.clone(), key.kind.clone()));
         self.namespaces.extend(Some(key.namespace.clone()).filter(|namespace| !namespace.is_empty()));
     }
 }
 
-/// Returns whether we applied an object under this key.
+/// Returns whether Driftless applied this object under `key`, according to its annotation.
 pub(crate) fn is_ours(key: &ObjectKey, object: &Value) -> bool {
     annotation(object, KEY) == key.to_string()
 }

@@ -1,6 +1,6 @@
-//! The fields of an object: patches, differences, and the mark that says what was applied.
+//! Pure functions on the fields of Kubernetes objects: patching, diffing, and hashing of applied values.
 //!
-//! A path names keys of maps, and elements of keyed lists as [`element_of`] does. The functions are pure.
+//! A field path consists of map keys and, for elements of keyed lists, the names that [`element_of`] returns.
 
 use std::collections::BTreeSet;
 
@@ -13,24 +13,25 @@ use driftless_core::schema::values::DELETE;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// Maps that Kubernetes treats as one value. A further key in one of them changes its meaning.
+/// Selector maps, which are compared as atomic values because an extra key changes their meaning.
 const SELECTORS: [&str; 4] = ["selector", "podSelector", "namespaceSelector", "nodeSelector"];
-/// Characters of one hash in a mark, which hold 48 bits.
+/// Length of each hash in [`AppliedHashes`], in base64 characters (48 bits).
 const HASH_CHARS: usize = 8;
-/// Most fields that a mark names, in 32 KiB. The others count as new at each change of their object.
+/// Maximum number of field hashes in the annotation, which take 32 KiB. Further fields count as new whenever their
+/// object changes.
 const MARKED_MAX: usize = 4_096;
 
-/// The keys that lead to a field.
+/// Path of a field within a Kubernetes object.
 pub(crate) type Field = Vec<String>;
 
-/// The hashes of an applied object and of each of its fields. The object carries them in an annotation.
+/// Hashes of an applied object and of each of its fields, stored in an annotation on the object.
 ///
-/// So each node can tell a new desired value from a changed live one, without a copy of the object or its secrets.
+/// They let any node distinguish a new desired value from drift, without keeping a copy of the object or its secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Mark(pub(crate) String);
 
 impl Mark {
-    /// Makes the mark of an object. `salt` keeps readers of the annotation from trying out values.
+    /// Hashes an object and its fields. `salt` stops readers of the annotation from guessing secret values.
     pub(crate) fn of(object: &Value, app: &str, salt: &str) -> Self {
         let mut mark = hash(&[salt, app, &object.to_string()]);
         let mut count = 0;
@@ -43,7 +44,7 @@ impl Mark {
         Self(mark)
     }
 
-    /// Returns the fields of `object` whose values the marked object did not have.
+    /// Returns the fields of `object` whose values are not among these hashes, and so have not been applied yet.
     pub(crate) fn new_fields(&self, object: &Value, salt: &str) -> BTreeSet<Field> {
         let known: BTreeSet<&[u8]> = self.0.as_bytes().chunks(HASH_CHARS).skip(1).collect();
         let mut new = BTreeSet::new();
@@ -68,14 +69,14 @@ pub(crate) fn patch(object: &mut Value, patch: &Value) {
     remove(object, &[DELETE.to_owned()]);
 }
 
-/// Returns the fields of `desired` that `live` lacks, or has with another value. Further fields of `live` do not count.
+/// Returns the fields of `desired` that are missing or different in `live`. Extra fields in `live` are ignored.
 pub(crate) fn differences(desired: &Value, live: &Value) -> Vec<Field> {
     let mut found = vec![];
     compare(desired, Some(live), &mut vec![], &mut found);
     found
 }
 
-/// Sets a field that exists.
+/// Replaces a field's value. Does nothing if the field does not exist.
 pub(crate) fn set(object: &mut Value, field: &[String], value: Value) {
     if let Some(place) = place_of(object, field) {
         *place = value;
@@ -94,7 +95,7 @@ pub(crate) fn remove(object: &mut Value, field: &[String]) {
     }
 }
 
-/// Returns the place of a field. Beside keyed lists, it finds the elements of any list by their `name`.
+/// Returns a mutable reference to a field. Elements of lists that are not keyed are matched by their `name`.
 pub(crate) fn place_of<'v>(object: &'v mut Value, field: &[String]) -> Option<&'v mut Value> {
     let mut list = "";
     field.iter().try_fold(object, |value, key| match (value, std::mem::replace(&mut list, key)) {
@@ -103,7 +104,8 @@ pub(crate) fn place_of<'v>(object: &'v mut Value, field: &[String]) -> Option<&'
     })
 }
 
-/// Returns the scalars that differ between two renderings of one object, as paths for [`place_of`].
+/// Collects the paths of the scalars that differ between two renderings of one object, which are therefore randomly
+/// generated.
 pub(crate) fn random_fields(one: &Value, other: &Value, field: &mut Field, found: &mut Vec<Field>) {
     let list = field.last().cloned().unwrap_or_default();
     let below: Vec<(String, &Value, &Value)> = match (one, other) {
@@ -123,7 +125,7 @@ pub(crate) fn random_fields(one: &Value, other: &Value, field: &mut Field, found
     }
 }
 
-/// Returns a short hash of several texts.
+/// Returns a 48-bit hash of several strings, in base64url.
 pub(crate) fn hash(parts: &[&str]) -> String {
     let hasher = parts.iter().fold(Sha256::new(), |hasher, part| hasher.chain_update(part).chain_update([0]));
     URL_SAFE_NO_PAD.encode(&hasher.finalize()[..HASH_CHARS / 4 * 3])
@@ -159,7 +161,7 @@ fn merge(base: &mut Value, patch: &Value, list: &str) {
     }
 }
 
-/// Returns the parts of a value by name, or `None` if the value is one field.
+/// Returns a value's children by name, or `None` if the value is atomic.
 fn parts<'v>(value: &'v Value, field: &[String]) -> Option<Vec<(String, &'v Value)>> {
     let last = field.last().map_or("", String::as_str);
     match value {

@@ -17,12 +17,12 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// Maximum size of the rendered manifests, in bytes.
 const OUTPUT_BYTES_MAX: u64 = INPUT_BYTES_MAX as u64;
-/// Number of bytes that are kept of the start of standard error.
+/// Maximum number of bytes of standard error that are kept.
 const STDERR_BYTES_MAX: u64 = 64 << 10;
 /// Helm's exit code for an error that it reports. Go's runtime exits with another one when it is out of memory.
 const REPORTED_ERROR: i32 = 1;
 
-/// The reason why helm gave no result. Its process has ended or was killed.
+/// Error from running helm. The process has exited or been killed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HelmError {
@@ -40,7 +40,7 @@ pub enum HelmError {
     /// Helm crashed; this is the first line of its standard error.
     #[error("helm crashed, probably at its memory limit of {}: {}", shown(MEMORY_BYTES_MAX), .0)]
     Crashed(String),
-    /// Helm printed too much.
+    /// Helm's output exceeded the size limit.
     #[error("helm's output exceeds the limit of {}", shown(OUTPUT_BYTES_MAX))]
     TooMuchOutput,
     /// Helm took too long.

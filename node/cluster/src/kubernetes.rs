@@ -1,4 +1,4 @@
-//! The interface to a Kubernetes API server: requests and watches, in JSON.
+//! Minimal interface to a Kubernetes API server: requests and watches on untyped JSON.
 
 mod client;
 mod connection;
@@ -11,72 +11,74 @@ use crate::Pending;
 
 pub use client::Client;
 
-/// The events of a watch. The stream ends when the server ends the watch.
+/// Stream of watch events, which ends when the server closes the watch.
 pub type Events = BoxStream<'static, Result<Value, Lost>>;
 
-/// The outcome of a request. Only a [`Refusal`] shows that the server has changed nothing.
+/// Result of a Kubernetes API request. Only a [`KubeRejection`] guarantees that the request had no effect.
 pub type Answer<T = Value> = Result<Result<T, Refusal>, Lost>;
 
-/// An API server.
+/// A connection to a Kubernetes API server.
 pub trait Kubernetes: Send + Sync {
-    /// Reads the address and the credentials again. Callers do this first, and after each [`Lost`].
+    /// Reloads the server address and credentials. Call it first, and again after every [`ClusterUnavailable`].
     fn connect(&self) -> Pending<'_, Result<(), Lost>>;
 
-    /// Sends a request. `path` has the query, and `body` is null for a read.
+    /// Sends a request. `path` includes the query string, and `body` is null for a read.
     fn send<'a>(&'a self, verb: Verb, path: &'a str, body: &'a Value) -> Pending<'a, Answer>;
 
-    /// Begins a watch.
+    /// Starts a watch at `path`, which includes the query string.
     fn watch<'a>(&'a self, path: &'a str) -> Pending<'a, Answer<Events>>;
 }
 
-/// The method of a request, with its media types.
+/// Type of a Kubernetes API request, which determines its HTTP method and media types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
-    /// Reads.
+    /// `GET`: reads an object or a list.
     Get,
-    /// Reads all kinds of all groups in one answer.
+    /// `GET` with aggregated discovery: lists all groups and kinds in one response.
     Discover,
-    /// Creates.
+    /// `POST`: creates an object.
     Post,
-    /// Replaces.
+    /// `PUT`: replaces an object.
     Put,
-    /// Applies at the server.
+    /// `PATCH` with server-side apply.
     Apply,
-    /// Sends a merge patch.
+    /// `PATCH` with a JSON merge patch.
     Merge,
-    /// Deletes.
+    /// `DELETE`: deletes an object.
     Delete,
 }
 
-/// The server refused one request.
+/// An error response from the Kubernetes API server to one request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refusal {
     /// The HTTP status.
     pub code: u16,
     /// The server's message.
     pub message: String,
-    /// The message of each cause.
+    /// Messages of the entries in the status's `details.causes`.
     pub causes: Vec<String>,
 }
 
-/// No request can succeed now. The last one may or may not have had an effect.
+/// Error that aborts a reconciliation pass, such as a lost connection or Lease. The last request may or may not have
+/// taken effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lost {
-    /// The cause.
+    /// Description of the cause.
     pub message: String,
-    /// Whether the cause lies in the credentials, so that waiting does not help.
+    /// Whether an operator must intervene, for example to fix credentials, because retrying will not help.
     pub needs_person: bool,
 }
 
 impl Refusal {
-    /// Reads a `Status`.
+    /// Builds a rejection from an HTTP status code and a Kubernetes `Status` object.
     pub fn of(code: u16, status: &Value) -> Self {
         let text = |value: &Value| value["message"].as_str().unwrap_or_default().to_owned();
         let causes = status["details"]["causes"].as_array().into_iter().flatten();
         Self { code, message: text(status), causes: causes.map(text).collect() }
     }
 
-    /// Returns whether the change fails only because fields cannot change. The server has no code for that.
+    /// Returns whether the request failed only because it changes immutable fields. This matches message text, because
+    /// there is no status code for it.
     pub(crate) fn is_immutable(&self) -> bool {
         const WORDS: [&str; 6] = [
             "immutable",
@@ -92,12 +94,12 @@ impl Refusal {
 }
 
 impl Lost {
-    /// Makes a loss that may end by itself.
+    /// Creates an error for a transient failure.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), needs_person: false }
     }
 
-    /// Makes the loss of a request without which no pass can go on.
+    /// Creates an error for a rejected request that the pass cannot proceed without. A 403 needs an operator.
     pub(crate) fn of(what: &str, refusal: &Refusal) -> Self {
         Self { message: format!("{what}: {}", refusal.message), needs_person: refusal.code == 403 }
     }

@@ -1,6 +1,7 @@
-//! The Lease by which one node of a site at a time changes the cluster.
+//! Leader election with a Kubernetes Lease, so that only one node of a site changes the cluster at a time.
 //!
-//! A node compares no clocks. It takes a Lease that it has seen unchanged for the Lease's duration.
+//! Clocks are never compared between nodes: a node takes over a Lease after observing it unchanged for the lease
+//! duration.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
@@ -13,19 +14,20 @@ use crate::fields::{annotation, text};
 
 /// Interval at which the holder renews the Lease.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
-/// Time after which others take a Lease that is not renewed. The holder begins no write in the last 30 seconds of it.
+/// Time after which other nodes may take over an unrenewed Lease. The holder starts no write in its last 30 seconds.
 const DURATION: Duration = Duration::from_secs(40);
-/// Annotation of the Lease that tells the processes of a machine and of its copy apart.
+/// Annotation on the Lease with a random process id, which distinguishes a machine from a clone with the same node
+/// name.
 const PROCESS: &str = "driftless.dev/process";
 
-/// What this node knows of the Lease.
+/// This node's view of the leader election Lease.
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
-    /// The Lease as this node wrote it, and the time before that write.
+    /// While this node holds the Lease: the object as written, and the time just before that write.
     held: Option<(Value, Instant)>,
-    /// A random name of this process, from its first claim on.
+    /// Random id of this process, generated at its first claim.
     process: Option<String>,
-    /// The spec of another holder, and since when it has not changed.
+    /// The last observed spec of a Lease held by another node, and the time since which it has been unchanged.
     seen: Option<(Value, Instant)>,
 }
 
@@ -39,9 +41,10 @@ impl Lease {
         self.held.as_ref().map(|(_, at)| *at + RENEW_EVERY)
     }
 
-    /// Returns the holder that this node has to wait for, with the time at which its Lease ends.
+    /// Returns the other holder for which this node must wait, and the time at which its Lease expires.
     ///
-    /// A process takes over from its own last run at once. If a copy of the machine then writes too, this one waits.
+    /// A restarted process takes over its own node's Lease immediately. If a clone of the machine then takes it too,
+    /// this process waits.
     pub(crate) fn other_holder(&mut self, live: &Value, node: &str) -> Option<(String, Instant)> {
         let spec = &live["spec"];
         let holder = text(&spec["holderIdentity"]);
@@ -55,12 +58,14 @@ impl Lease {
         (Instant::now() < ends).then(|| (holder.to_owned(), ends))
     }
 
-    /// Returns the Lease that takes `live` over, or renews the held one. Its version makes a stale write fail.
+    /// Builds the Lease object that acquires `live` or renews the held Lease. Its `resourceVersion` makes a stale write
+    /// fail.
     pub(crate) fn claim(&mut self, live: Option<&Value>, node: &str) -> Value {
         let mut lease = self.held.as_ref().map(|(held, _)| held).or(live).cloned().unwrap_or_default();
         let now = jiff::Timestamp::from_millisecond(i64::try_from(now_ms()).unwrap_or(0)).unwrap_or_default();
         let spec = &mut lease["spec"];
-        // Others must see each renewal as a change, whatever the clock says.
+        // Always advance `renewTime`, even if the clock went backwards, so that other nodes see each renewal as a
+        // change.
         let last = text(&spec["renewTime"]).parse::<jiff::Timestamp>();
         let next = last.and_then(|last| last.checked_add(Duration::from_micros(1))).unwrap_or(now);
         let now = format!("{:.6}", now.max(next));
@@ -75,12 +80,12 @@ impl Lease {
         lease
     }
 
-    /// Notes that the server has taken a claim that was made at this time.
+    /// Records that the server accepted a claim that was sent at `at`.
     pub(crate) fn is_taken(&mut self, lease: Value, at: Instant) {
         (self.held, self.seen) = (Some((lease, at)), None);
     }
 
-    /// Stops holding the Lease. Returns it without a holder, for a node that can still write it.
+    /// Stops holding the Lease, and returns it with the holder cleared, for the caller to write if it still can.
     pub(crate) fn give_up(&mut self) -> Option<Value> {
         let (mut lease, _) = self.held.take()?;
         lease["spec"]["holderIdentity"] = json!("");

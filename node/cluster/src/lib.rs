@@ -1,15 +1,18 @@
-//! Runs the Kubernetes cluster of one site: makes it match a [`Goal`], and reports what it finds.
+//! Reconciles a site's Kubernetes cluster with its desired state (a [`Goal`]), and reports status and drift.
 //!
-//! One task owns all state. Whenever the goal or a watched object changes, it makes one pass:
+//! One task owns all state. Whenever the desired state or a watched object changes, it runs one reconciliation pass:
 //!
-//! 1. `lease` and `apply_set` decide whether this node may change the cluster.
-//! 2. `render` turns releases into objects, and `plan` merges the patches of profiles into them.
-//! 3. `applier` compares each object with its `live` state, applies what differs, and prunes the rest.
-//! 4. `readiness` judges each app.
+//! 1. `lease` (leader election) and `apply_set` (a KEP-3659 ApplySet) decide whether this node may change the cluster.
+//! 2. `render` turns releases into objects, and `plan` merges the patches from profiles into them.
+//! 3. `applier` compares each object with its `live` state, updates it by server-side apply, and prunes obsolete
+//!    objects.
+//! 4. `readiness` evaluates each app by the rules of kstatus.
 //!
-//! A pass waits for no pod, and keeps nothing that the cluster does not hold too. So the process may end at any point.
+//! A pass never blocks waiting for pods, and all durable state is stored in the cluster, so the process can be killed
+//! at any point.
 //!
-//! The crate reads no replica. Its caller gets the goal and the content from an edge.
+//! The entry point is [`run`]. The crate does not read a replica: the caller obtains the desired state and release
+//! content from an edge node.
 
 mod applier;
 mod apply_set;
@@ -37,31 +40,31 @@ pub use driftless_fleet::site_reports::cluster::Report;
 use applier::Applier;
 use kubernetes::Kubernetes;
 
-/// A future answer.
+/// A boxed, `Send` future, as returned by this crate's object-safe traits.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The blobs of the site's releases.
+/// Source of the blobs (charts and manifests) of a site's releases.
 pub trait Content: Send + Sync {
-    /// Reads a blob of a namespace of the fleet. The error says why it is not there.
+    /// Reads a blob by fleet namespace and digest, or returns why it is unavailable.
     fn read<'a>(&'a self, namespace: &'a str, digest: &'a str) -> Pending<'a, Result<Vec<u8>, String>>;
 }
 
-/// Settings of the process.
+/// Settings of the cluster reconciler.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// The namespace of the Lease and the ApplySet.
+    /// Kubernetes namespace of the Lease and the ApplySet parent.
     pub namespace: String,
-    /// The directory with the files that Secrets name.
+    /// Directory of the local files from which Secrets can take values with `dataFrom`.
     pub secrets_dir: PathBuf,
-    /// The program that renders charts.
+    /// Path of the `helm` binary, which renders charts.
     pub helm: PathBuf,
-    /// The time that a failing pod or an absent API server gets before it counts as a failure.
+    /// Grace period before a failing pod or an unreachable API server is reported as a failure.
     pub grace: Duration,
 }
 
 impl Options {
-    /// Returns the usual settings.
+    /// Creates options with default values and the given secrets directory.
     pub fn new(secrets_dir: PathBuf) -> Self {
         Self {
             namespace: "driftless-system".into(),
@@ -72,17 +75,17 @@ impl Options {
     }
 }
 
-/// The lines between the process and its edge.
+/// The channels that connect the cluster reconciler to its edge node.
 pub struct Edge {
-    /// The goal. Without one, the node changes nothing and leaves the Lease to others.
+    /// The desired cluster state. While it is `None`, the node changes nothing and does not hold the Lease.
     pub goals: watch::Receiver<Option<Arc<Goal>>>,
-    /// The newest report. The reader takes the restorations out that it has passed on.
+    /// The latest report. The receiver removes entries from `restored` once it has forwarded them.
     pub reports: watch::Sender<Report>,
-    /// The blobs.
+    /// Source of release content.
     pub content: Arc<dyn Content>,
 }
 
-/// Runs a cluster until `stop` is ready, and then gives the Lease up. No failure of the cluster ends it.
+/// Reconciles the cluster until `stop` completes, then releases the Lease. Cluster errors are retried and never end it.
 pub async fn run(
     options: Options,
     kubernetes: Arc<dyn Kubernetes>,

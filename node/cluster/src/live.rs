@@ -1,6 +1,7 @@
-//! The live state of the cluster, as far as the last pass needed it. Watches keep it current.
+//! Watch-based cache of the cluster's live objects, similar to an informer.
 //!
-//! A pass asks for what it needs, which lists it and begins a watch. The watches that a pass did not ask for end.
+//! The first request for a set of objects lists them and starts a watch. Watches that a pass did not use are stopped
+//! afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,40 +18,40 @@ use crate::fields::text;
 use crate::kubernetes::discovery::{Resource, escaped};
 use crate::kubernetes::{Answer, Kubernetes, Lost, Refusal, Verb};
 
-/// Most events that wait for a pass. Their watches wait too when there are more.
+/// Capacity of the watch event queue. When it is full, watches are blocked by backpressure.
 const EVENTS_MAX: usize = 256;
-/// Objects in one page of a list.
+/// Number of objects per page of a list request.
 const PAGE: usize = 100;
 /// Maximum number of pages of one list.
 const PAGES_MAX: usize = 10_000;
-/// The server ends each watch after this time. A watch that stays silent for longer has lost its connection.
+/// Server-side timeout of each watch. A watch that stays silent for longer has lost its connection.
 const WATCH_FOR: Duration = Duration::from_secs(600);
-/// Shortest time between two lists or two watches of the same objects.
+/// Minimum interval between two lists or watches of the same objects.
 const REST: Duration = Duration::from_secs(1);
-/// Pause after a list that the server refused.
+/// Delay before retrying a list that the server rejected.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
 
-/// Some objects of one kind.
+/// Identifies a set of objects to list and watch: a kind, a namespace and a selector.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Watched {
     pub(crate) resource: Resource,
-    /// The namespace; all if it is empty.
+    /// Namespace to watch; empty for all namespaces.
     pub(crate) namespace: String,
-    /// A selector as a part of a query, or nothing.
+    /// Field or label selector as a query string fragment starting with `&`; empty for none.
     pub(crate) selector: String,
 }
 
-/// Objects by key.
+/// Live Kubernetes objects by key.
 pub(crate) type Objects = BTreeMap<ObjectKey, Arc<Value>>;
 
-/// The watched objects.
+/// Cache of live cluster objects, kept current by watches.
 pub(crate) struct Live {
     kubernetes: Arc<dyn Kubernetes>,
     caches: BTreeMap<Watched, Cache>,
     sender: mpsc::Sender<(u64, News)>,
     receiver: mpsc::Receiver<(u64, News)>,
     begun: u64,
-    /// The last state of each Job and Pod of the ApplySet that went away since the last pass.
+    /// Final state of each Job and Pod of the ApplySet that was deleted since the last pass.
     pub(crate) gone: Objects,
 }
 
@@ -58,7 +59,7 @@ struct Cache {
     id: u64,
     objects: Result<Objects, (Refusal, Instant)>,
     is_used: bool,
-    /// The watch, which ends with the cache.
+    /// The watch task, which is aborted when this entry is dropped.
     _task: JoinSet<()>,
 }
 
@@ -95,7 +96,7 @@ impl Live {
         Self { kubernetes, caches: BTreeMap::new(), sender, receiver, begun: 0, gone: Objects::new() }
     }
 
-    /// Returns some objects, and watches them from now on.
+    /// Returns the objects that match `watched`, listing them and starting a watch on first use.
     pub(crate) async fn all(&mut self, watched: &Watched) -> Answer<&Objects> {
         let is_over =
             |cache: &Cache| cache.objects.as_ref().is_err_and(|(_, until)| Instant::now() >= *until);
@@ -108,12 +109,12 @@ impl Live {
         Ok(cache.objects.as_ref().map_err(|(refusal, _)| refusal.clone()))
     }
 
-    /// Returns one of the objects, if it exists.
+    /// Returns the object with `key` among those that match `watched`, if it exists.
     pub(crate) async fn get(&mut self, watched: &Watched, key: &ObjectKey) -> Answer<Option<Arc<Value>>> {
         Ok(self.all(watched).await?.map(|objects| objects.get(key).cloned()))
     }
 
-    /// Takes an object that a request has returned, so that a pass sees its own writes. Returns the part that it keeps.
+    /// Caches an object returned by a write, so that a pass reads its own writes. Returns the trimmed copy.
     pub(crate) fn note(&mut self, watched: &Watched, object: Value) -> Arc<Value> {
         let object = Arc::new(reduced(&watched.resource, object));
         if let Some(Cache { objects: Ok(objects), .. }) = self.caches.get_mut(watched) {
@@ -122,7 +123,7 @@ impl Live {
         object
     }
 
-    /// Marks an object as being deleted, until its watch tells more.
+    /// Marks a cached object as terminating, until its watch reports the actual state.
     pub(crate) fn note_deleted(&mut self, key: &ObjectKey, uid: &Value) {
         for objects in self.caches.values_mut().filter_map(|cache| cache.objects.as_mut().ok()) {
             if let Some(object) = objects.get_mut(key).filter(|object| object["metadata"]["uid"] == *uid) {
@@ -131,12 +132,12 @@ impl Live {
         }
     }
 
-    /// Ends the watches that no caller has asked for since the last call.
+    /// Stops the watches that have not been used since the last call.
     pub(crate) fn sweep(&mut self) {
         self.caches.retain(|_, cache| std::mem::take(&mut cache.is_used));
     }
 
-    /// Waits until something has changed.
+    /// Waits until a watch event changes the cache.
     pub(crate) async fn changed(&mut self) -> Result<(), Lost> {
         loop {
             let news = self.receiver.recv().await.expect("this holds a sender");
@@ -146,7 +147,7 @@ impl Live {
         }
     }
 
-    /// Takes the events that have arrived. Returns whether something has changed.
+    /// Applies queued watch events without blocking. Returns whether the cache changed.
     pub(crate) fn catch_up(&mut self) -> Result<bool, Lost> {
         let mut is_changed = false;
         for _ in 0..EVENTS_MAX {
@@ -192,7 +193,7 @@ impl Live {
                     (Arc::clone(&self.kubernetes), watched.clone(), self.sender.clone(), self.begun);
                 task.spawn(async move {
                     let end = follow(&*kubernetes, &watched, version, (id, &sender)).await;
-                    // The receiver is gone only if the task is aborted anyway.
+                    // Sending fails only if the cache was dropped, which aborts this task anyway.
                     let _ = sender.send((id, end.err().map_or(News::Ended, News::Lost))).await;
                 });
                 Ok(objects)
@@ -203,7 +204,7 @@ impl Live {
     }
 }
 
-/// Lists objects page by page. Also returns the version of the list.
+/// Lists objects with pagination, and also returns the list's `resourceVersion`.
 async fn list(kubernetes: &dyn Kubernetes, watched: &Watched) -> Answer<(Objects, String)> {
     let mut objects = Objects::new();
     let mut from = String::new();
@@ -211,7 +212,7 @@ async fn list(kubernetes: &dyn Kubernetes, watched: &Watched) -> Answer<(Objects
         let path = watched.path(&format!("limit={PAGE}&continue={}", escaped(&from)));
         let mut page = match kubernetes.send(Verb::Get, &path, &Value::Null).await? {
             Ok(page) if page.is_object() => page,
-            Ok(_) => return Err(Lost::new(format!("the answer to {path} is no list"))),
+            Ok(_) => return Err(Lost::new(format!("the response to {path} is not a list"))),
             Err(refusal) => return Ok(Err(refusal)),
         };
         for object in page["items"].as_array_mut().into_iter().flatten() {
@@ -226,7 +227,8 @@ async fn list(kubernetes: &dyn Kubernetes, watched: &Watched) -> Answer<(Objects
     Err(Lost::new(format!("the list {} exceeds the limit of {PAGES_MAX} pages", watched.path(""))))
 }
 
-/// Passes events on, until the server can no longer continue from the last one.
+/// Forwards watch events, reconnecting as needed, until the server can no longer resume from the last
+/// `resourceVersion`.
 async fn follow(
     kubernetes: &dyn Kubernetes,
     watched: &Watched,
@@ -260,7 +262,7 @@ async fn follow(
     }
 }
 
-/// Keeps an object unless a later state of it is known. Returns whether that is news.
+/// Caches an object unless the same or a newer version is cached. Returns whether the cache changed.
 fn put(objects: &mut Objects, key: ObjectKey, object: Arc<Value>) -> bool {
     let is_old = |known: &Arc<Value>| {
         *known == object || (version(&object).is_some() && version(known) >= version(&object))
@@ -271,12 +273,13 @@ fn put(objects: &mut Objects, key: ObjectKey, object: Arc<Value>) -> bool {
     }
 }
 
-/// Returns the version of an object. The versions of one kind are growing numbers, except at some extension servers.
+/// Parses an object's `resourceVersion` as a number. Versions of one kind increase, except on some aggregated API
+/// servers.
 fn version(object: &Value) -> Option<u128> {
     text(&object["metadata"]["resourceVersion"]).parse().ok()
 }
 
-/// Drops what no pass reads, and gives the items of a list the kind that they lack.
+/// Removes fields that no pass reads, and sets `kind` and `apiVersion`, which list items lack.
 fn reduced(resource: &Resource, mut object: Value) -> Value {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return json!({"metadata": {}});
@@ -292,7 +295,7 @@ fn reduced(resource: &Resource, mut object: Value) -> Value {
     object
 }
 
-/// Returns the fields of a Node that a Machine has. The others are large, or change with each heartbeat.
+/// Trims a Node to the fields that a `Machine` needs. The others are large or change with every heartbeat.
 fn of_node(mut node: Value) -> Value {
     let mut take = |path: &str| node.pointer_mut(path).map(Value::take).unwrap_or_default();
     let mut conditions = take("/status/conditions");

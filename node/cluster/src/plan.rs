@@ -1,6 +1,6 @@
-//! The plan: each object that the cluster should have, with its patches, in the order in which it is applied.
+//! The apply plan: every object that the cluster should have, with patches applied, in apply order.
 //!
-//! A plan is a pure function of the goal, the rendered releases and the kinds that the cluster serves.
+//! A plan is a pure function of the desired cluster state, the rendered releases and API discovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +17,11 @@ use crate::problem::Problem;
 use crate::render::{self, Made, Rendered};
 
 pub(crate) const DEFINITION: (&str, &str) = ("apiextensions.k8s.io", "CustomResourceDefinition");
-/// The events for which hooks run. Tests and rollbacks are none: an undo is an upgrade to the earlier release.
+/// Helm hook events that are run. Test and rollback hooks are not, because a rollback is an upgrade to the earlier
+/// release.
 const EVENTS: [&str; 6] =
     ["pre-install", "post-install", "pre-upgrade", "post-upgrade", "pre-delete", "post-delete"];
-/// Kinds that others refer to, and then workloads. Custom kinds follow, and webhooks come last.
+/// Apply order of kinds: those that others refer to, then workloads. Custom resources follow, and webhooks come last.
 const ORDER: [&str; 24] = [
     "PriorityClass",
     "NetworkPolicy",
@@ -48,17 +49,17 @@ const ORDER: [&str; 24] = [
     "CronJob",
 ];
 
-/// All that the cluster should have.
+/// All objects that the cluster should have, grouped by app in apply order.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// The whole objects of profiles, and then each app after those that it needs.
+    /// The standalone objects from profiles, followed by the apps in dependency order.
     pub(crate) apps: Vec<Part>,
-    /// The key of each object and hook, with its version.
+    /// The key of every object and hook, with its API version.
     pub(crate) keys: BTreeMap<ObjectKey, String>,
     pub(crate) warnings: BTreeSet<String>,
 }
 
-/// The objects of one app.
+/// The desired objects and hooks of one app.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
     pub(crate) name: String,
@@ -69,19 +70,20 @@ pub(crate) struct Part {
     pub(crate) objects: Vec<Wanted>,
     /// The hooks in Helm's order: by weight, and then by name.
     pub(crate) hooks: Vec<Wanted>,
-    /// Why the objects are not those of the goal. They are then those of the last release, or none.
+    /// Why the desired release could not be planned. If it failed to render, the objects are the previous release's, or
+    /// empty.
     pub(crate) problem: Option<Problem>,
     pub(crate) is_for_clusters: bool,
 }
 
-/// One object as it should be.
+/// The desired state of one Kubernetes object.
 #[derive(Debug, Clone)]
 pub(crate) struct Wanted {
     pub(crate) key: ObjectKey,
     pub(crate) app: String,
     pub(crate) object: Arc<Value>,
     pub(crate) random: Vec<Field>,
-    /// Whether it is a namespace that only has to exist.
+    /// Whether this is a bare Namespace that only has to exist, and need not be managed by Driftless.
     pub(crate) is_optional: bool,
 }
 
@@ -89,7 +91,7 @@ pub(crate) struct Wanted {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Input {
     pub(crate) rendered: Arc<Rendered>,
-    /// Why the goal's release could not be rendered. `rendered` is then that of [`Goal::before`], or empty.
+    /// Why the desired release could not be rendered. `rendered` is then the release in [`Goal::before`], or empty.
     pub(crate) problem: Option<Problem>,
 }
 
@@ -107,7 +109,7 @@ impl Plan {
         Self { apps, keys, warnings: making.warnings }
     }
 
-    /// Returns an app whose objects are not all known.
+    /// Returns the first app whose full set of objects is unknown, if any.
     pub(crate) fn incomplete(&self) -> Option<&Part> {
         self.apps.iter().find(|part| part.problem.is_some())
     }
@@ -118,7 +120,7 @@ impl Plan {
 }
 
 impl Wanted {
-    /// Takes an object that has its namespace already.
+    /// Wraps an object whose namespace has already been set.
     pub(crate) fn new(app: &str, object: Arc<Value>) -> Self {
         let group = text(&object["apiVersion"]).rsplit_once('/').unwrap_or_default().0;
         let metadata = &object["metadata"];
@@ -135,28 +137,28 @@ impl Wanted {
         text(&self.object["apiVersion"]).rsplit('/').next().unwrap_or_default()
     }
 
-    /// Returns whether the object is a hook of an event.
+    /// Returns whether the object is a Helm hook for `event`.
     pub(crate) fn runs_at(&self, event: &str) -> bool {
         lists(&self.object, "helm.sh/hook", event)
     }
 }
 
-/// Returns whether other objects live within an object, so that it comes first and goes last.
+/// Returns whether the object is a Namespace or CRD, which must be created first and deleted last.
 pub(crate) fn is_container(key: &ObjectKey) -> bool {
     key.is("", "Namespace") || key.is(DEFINITION.0, DEFINITION.1)
 }
 
-/// Returns whether an annotation has a word in its list.
+/// Returns whether the comma-separated annotation `key` contains `word`, ignoring case.
 pub(crate) fn lists(object: &Value, key: &str, word: &str) -> bool {
     annotation(object, key).split(',').any(|found| found.trim().eq_ignore_ascii_case(word))
 }
 
 struct Making<'a> {
     goal: &'a Goal,
-    /// Whether each kind has namespaces. Definitions in the goal count, although the cluster may lack them yet.
+    /// Whether each kind is namespaced. Includes the CRDs in the desired state, which the cluster may not have yet.
     scopes: BTreeMap<(&'a str, &'a str), bool>,
     closed: Vec<Closed>,
-    /// The objects so far, each with its app.
+    /// The objects planned so far, for detecting duplicates between apps.
     taken: BTreeMap<ObjectKey, Wanted>,
     patched: BTreeSet<String>,
     warnings: BTreeSet<String>,
@@ -206,7 +208,7 @@ impl<'a> Making<'a> {
                 _ if app.is_added && self.closed.iter().any(|closed| closed.contains(key)) => {
                     self.warnings.insert(format!("{key} of {name} is left out: a profile closes its kind"));
                 }
-                // Charts repeat an object as a hook, so that it exists before the others.
+                // Some charts repeat an object as a hook, so that it exists before the other objects.
                 _ if is_hook => part.hooks.push(wanted),
                 Some(first) if first.object == wanted.object || wanted.is_optional => {}
                 Some(first) => {
@@ -225,7 +227,7 @@ impl<'a> Making<'a> {
             }
         }
         part.objects.sort_by_key(|wanted| rank(&wanted.key));
-        // After the objects, such a hook would only undo one of them.
+        // A post-install or post-upgrade hook that duplicates a regular object would only overwrite it.
         let is_late = |hook: &Wanted| hook.runs_at("post-install") || hook.runs_at("post-upgrade");
         part.hooks.retain(|hook| !is_late(hook) || !self.taken.contains_key(&hook.key));
         let weight = |hook: &Wanted| {
@@ -235,7 +237,7 @@ impl<'a> Making<'a> {
         part
     }
 
-    /// Gives an object its namespace and its patch. Returns `None` if the patch removes it.
+    /// Sets a rendered object's namespace and applies its patch. Returns `None` if the patch deletes the object.
     fn patched(&mut self, app: &str, namespace: &str, made: &Made) -> Option<Wanted> {
         let mut wanted = Wanted { random: made.random.clone(), ..Wanted::new(app, Arc::clone(&made.object)) };
         let is_namespaced =
@@ -263,7 +265,7 @@ impl<'a> Making<'a> {
         Some(wanted)
     }
 
-    /// Returns the objects of profiles and overrides that patch no manifest.
+    /// Returns the standalone objects of profiles and overrides: those that are not patches of an app's manifest.
     fn whole_objects(&mut self, is_complete: bool) -> Part {
         let mut part = Part { name: OBJECTS.to_owned(), ..Part::default() };
         for (text, patch) in self.goal.objects.iter().filter(|(key, _)| !self.patched.contains(*key)) {
@@ -289,7 +291,7 @@ impl<'a> Making<'a> {
         part
     }
 
-    /// Adds the namespaces that objects of a part lie in, and leaves each bare namespace to its first user.
+    /// Adds the namespaces that an app's objects need. Each bare namespace is assigned to the first app that uses it.
     fn add_namespaces(&mut self, part: &mut Part) {
         let all = part.objects.iter().chain(&part.hooks);
         let used: BTreeSet<String> = all
@@ -308,7 +310,7 @@ impl<'a> Making<'a> {
     }
 }
 
-/// Sorts the apps, each after those that it needs. Those in a circle come last, and wait for ever.
+/// Sorts apps topologically by their dependencies. Apps in a dependency cycle come last and wait forever.
 fn in_order(mut rest: Vec<Part>) -> Vec<Part> {
     let mut sorted = vec![];
     while !rest.is_empty() {
@@ -319,7 +321,7 @@ fn in_order(mut rest: Vec<Part>) -> Vec<Part> {
     sorted
 }
 
-/// Writes its key into an object, whatever a patch has said.
+/// Sets an object's group, kind, name and namespace from `key`, overriding any patch.
 fn name(object: &mut Value, key: &ObjectKey) {
     let version = text(&object["apiVersion"]).rsplit('/').next().unwrap_or_default().to_owned();
     object["apiVersion"] =

@@ -1,11 +1,11 @@
-//! Reasons why an app is not ready, and the pauses between attempts.
+//! Reasons why an app is not ready, and exponential backoff between attempts.
 
 use std::time::Duration;
 
 use driftless_fleet::site_reports::cluster::Readiness;
 use tokio::time::Instant;
 
-/// Why something is not applied or not ready.
+/// Why an object or app is not applied or not ready, as a state, reason and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
     pub(crate) state: Readiness,
@@ -13,17 +13,17 @@ pub(crate) struct Problem {
     pub(crate) message: String,
 }
 
-/// A failed attempt, and the time of the next one.
+/// Backoff state after a failed attempt: the problem, and when to retry.
 #[derive(Debug, Clone)]
 pub(crate) struct Retry {
     pub(crate) problem: Problem,
-    /// The time of the first failure in a row.
+    /// Time of the first of the consecutive failures.
     pub(crate) since: Instant,
     pub(crate) again: Instant,
     pub(crate) failures: u32,
 }
 
-/// The first and the longest pause after a failure. Each pause is twice as long as the last.
+/// Initial and maximum delay of an exponential backoff, which doubles after each failure.
 pub(crate) type Pauses = (Duration, Duration);
 
 impl Problem {
@@ -35,12 +35,12 @@ impl Problem {
         Self { state: Readiness::Failed, ..Self::progressing(reason, message) }
     }
 
-    /// Names the object in front of the message.
+    /// Prefixes the message with the name of the affected object.
     pub(crate) fn at(self, object: impl std::fmt::Display) -> Self {
         Self { message: format!("{object}: {}", self.message), ..self }
     }
 
-    /// Keeps the first of the worst problems.
+    /// Replaces `worst` with `found` if that is strictly more severe.
     pub(crate) fn keep_worst(worst: &mut Option<Self>, found: Option<Self>) {
         if found.as_ref().map(|found| found.state) > worst.as_ref().map(|worst| worst.state) {
             *worst = found;

@@ -1,7 +1,7 @@
-//! Judges whether a live object is ready, by the rules of kstatus, which Flux uses too.
+//! Evaluates whether a live object is ready, following the rules of kstatus, which Flux also uses.
 //!
-//! The rules are at <https://github.com/fluxcd/cli-utils/tree/main/pkg/kstatus>. Messages have no numbers, because each
-//! change of a report is an event for the fleet.
+//! The rules are at <https://github.com/fluxcd/cli-utils/tree/main/pkg/kstatus>. Messages contain no counts, because
+//! every change to a report becomes a replicated event.
 
 use driftless_core::schema::objects::ObjectKey;
 use serde_json::{Value, json};
@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use crate::fields::{differences, items, text};
 use crate::problem::Problem;
 
-/// Reasons for which a container waits in the normal course of things.
+/// Container waiting reasons that are part of a normal start.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
-/// Returns why an object is not ready.
+/// Returns why an object is not ready, or `None` if it is.
 pub(crate) fn judge(key: &ObjectKey, object: &Value) -> Option<Problem> {
     let status = &object["status"];
     if is_terminating(object) {
@@ -63,7 +63,7 @@ pub(crate) fn judge(key: &ObjectKey, object: &Value) -> Option<Problem> {
     (!is_ready).then(not_ready)
 }
 
-/// Returns why a hook has not succeeded. As in Helm, only Jobs and Pods take time.
+/// Returns `Ok` if a hook object has succeeded, or else why not. As in Helm, only Jobs and Pods are waited for.
 pub(crate) fn completion(key: &ObjectKey, object: &Value) -> Result<(), Problem> {
     let running = Problem::progressing("Running", "it has not ended");
     match (&*key.group, &*key.kind) {
@@ -80,7 +80,7 @@ pub(crate) fn completion(key: &ObjectKey, object: &Value) -> Result<(), Problem>
     }
 }
 
-/// Returns what is the matter with a pod that does not run, or `None` if it only starts.
+/// Returns why a pod is failing or unschedulable, or `None` if it is healthy or starting normally.
 pub(crate) fn trouble(pod: &Value) -> Option<Problem> {
     let status = &pod["status"];
     let containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
@@ -103,7 +103,7 @@ pub(crate) fn trouble(pod: &Value) -> Option<Problem> {
     of_container.or_else(|| (scheduled["reason"] == "Unschedulable").then(|| of_condition(scheduled, true)))
 }
 
-/// Returns whether a pod was made from the present template of a workload. Pods of the last release do not count.
+/// Returns whether a pod matches a workload's current template, which excludes pods of the previous release.
 pub(crate) fn is_made_from(pod: &Value, workload: &Value) -> bool {
     let template = &workload["spec"]["template"];
     let containers = items(&template["spec"]["containers"]).map(|container| {
@@ -166,7 +166,7 @@ fn definition(object: &Value) -> Option<Problem> {
     }
 }
 
-/// Returns whether each count has reached the wanted replicas, and no further pod is left.
+/// Returns whether each of the status `counts` has reached the desired replicas, and no surplus pods remain.
 fn has_replicas(object: &Value, counts: &[&str]) -> bool {
     let status = &object["status"];
     reach(status, counts, replicas(object)) && status["replicas"].as_u64().unwrap_or(0) <= replicas(object)

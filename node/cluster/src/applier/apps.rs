@@ -1,4 +1,4 @@
-//! Applies a plan app by app: namespaces and definitions first, then each app once those that it needs are ready.
+//! Applies a plan: first all Namespaces and CRDs, then each app once its dependencies are ready.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use crate::kubernetes::Lost;
 use crate::plan::{DEFINITION, Part, Plan, Wanted, is_container};
 use crate::problem::Problem;
 
-/// What a pass has found about one app.
+/// Outcome of one reconciliation pass for one app.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// Why the cluster lacks a part of it.
+    /// Why the app is not fully applied.
     lack: Option<Problem>,
-    /// Why its objects are not ready.
+    /// Why the app's objects are not ready.
     unready: Option<Problem>,
-    /// Whether a change of it waits at a gate.
+    /// Whether a change to the app is blocked, for example by a dependency or hook.
     waits: bool,
 }
 
@@ -85,7 +85,7 @@ impl Applier {
             let left = self.clear_hooks(&part.name, &part.hooks).await?;
             Problem::keep_worst(&mut found.lack, left);
         }
-        // An app that has all it should need not wait for another.
+        // An app that is already fully applied does not wait for its dependencies.
         let has_hooks_left = self.set.record.apps.get(&part.name).is_some_and(|app| !app.pending.is_empty());
         let obstacle = obstacle.filter(|why| found.waits || has_hooks_left || why.reason != "Waiting");
         let mut lack = part.problem.clone();

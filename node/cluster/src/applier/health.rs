@@ -1,4 +1,4 @@
-//! Judges applied objects over time, and finds the pod that explains why a workload is not ready.
+//! Tracks the health of applied objects over time, and finds the pod that explains why a workload is not ready.
 
 use std::time::Duration;
 
@@ -14,10 +14,11 @@ use crate::live::Watched;
 use crate::problem::Problem;
 use crate::readiness::{self, is_made_from, trouble};
 
-/// A pod that crashes runs in between. Its trouble counts as over only after this time.
+/// Time without a recurrence after which a pod problem counts as resolved. A crash-looping pod looks healthy between
+/// crashes.
 const OVER_AFTER: Duration = Duration::from_secs(60);
 
-/// The trouble of an object's pods.
+/// A recurring problem with a workload's pods, and when it was first and last seen.
 pub(super) struct Trouble {
     /// The `uid` and the generation of the object.
     state: [Value; 2],
@@ -27,7 +28,7 @@ pub(super) struct Trouble {
 }
 
 impl Applier {
-    /// Returns why an object is not ready.
+    /// Returns why an applied object is not ready, or `None` if it is.
     pub(super) async fn judge(&mut self, key: &ObjectKey, live: &Value) -> Result<Option<Problem>, Lost> {
         let Some(problem) = readiness::judge(key, live) else {
             self.troubles.remove(key);
@@ -36,7 +37,8 @@ impl Applier {
         self.explain(key, live, problem).await.map(Some)
     }
 
-    /// Returns the trouble of an object's pods, which is a failure once it outlasts the grace time, or else `problem`.
+    /// Refines `problem` with the problem of the object's pods, if any, which becomes a failure once it outlasts the
+    /// grace period.
     pub(super) async fn explain(
         &mut self,
         key: &ObjectKey,
@@ -52,7 +54,8 @@ impl Applier {
             (None, None) => return Ok(problem.at(key)),
             (None, Some(problem)) => Trouble { state, problem, first_seen: now, last_seen: now },
             (Some(last), None) => last,
-            // The reason changes with each attempt, and each change is an event. Those for waiting last longest.
+            // A pod's reason alternates with each restart, and every change to the report is a replicated event. Keep
+            // the `BackOff` reason, which lasts longest.
             (Some(last), Some(found))
                 if last.problem.reason.ends_with("BackOff") && !found.reason.ends_with("BackOff") =>
             {
@@ -71,7 +74,8 @@ impl Applier {
         Ok(explained)
     }
 
-    /// Watches the pods of a namespace, for as long as a workload in it is not ready.
+    /// Returns the first problem among a workload's pods. This watches the namespace's pods for as long as the workload
+    /// is not ready.
     async fn trouble_of_pods(&mut self, key: &ObjectKey, workload: &Value) -> Result<Option<Problem>, Lost> {
         if !workload["spec"]["template"]["spec"]["containers"].is_array() {
             return Ok(None);

@@ -1,7 +1,7 @@
-//! Runs the hooks of a chart as Helm does: one after the other, each Job and Pod until it has succeeded.
+//! Runs a chart's hooks as Helm does: sequentially, waiting for each Job and Pod to succeed.
 //!
-//! Each hook object names its run, and the ApplySet lists the events that are not done. So another process goes on
-//! where one has ended. A failed hook runs again after a pause, and no release stays stuck.
+//! Each hook object is annotated with its run, and the ApplySet lists the hook events still pending, so another process
+//! can resume after a crash. A failed hook is retried with backoff, so a release never stays stuck.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::plan::{Wanted, lists};
 use crate::problem::{Pauses, Problem, Retry};
 use crate::readiness::{completion, is_terminating};
 
-/// Annotation of a hook object, with its run and its event.
+/// Annotation on a hook object that identifies its run, as `RUN/EVENT`.
 pub(super) const RUN: &str = "driftless.dev/hook-run";
 const DELETE_POLICY: &str = "helm.sh/hook-delete-policy";
 const AFTER_FAILURE: Pauses = (Duration::from_secs(60), Duration::from_secs(3_600));
-/// An app leaves although its delete hooks have failed so often. No new release could mend them.
+/// Number of delete hook failures after which an app is uninstalled anyway, because no new release could fix the hook.
 const DELETE_FAILURES_MAX: u32 = 5;
 
-/// The last failure of an app's hooks.
+/// The most recent hook failure of an app, with its retry schedule.
 #[derive(Clone)]
 pub(super) struct Failed {
     run: String,
@@ -37,7 +37,8 @@ pub(super) struct Failed {
 }
 
 impl Applier {
-    /// Runs the hooks of the app's pending event that begins with `phase`. Returns why they are not done.
+    /// Runs the hooks of the app's pending event whose name starts with `phase` (`pre-` or `post-`). Returns why they
+    /// have not completed, if so.
     pub(super) async fn run_hooks(
         &mut self,
         app: &str,
@@ -64,7 +65,7 @@ impl Applier {
                 app,
                 event,
                 why = problem.message,
-                "the app leaves although its hook keeps failing"
+                "uninstalling the app although its hook keeps failing"
             );
             break;
         }
@@ -74,7 +75,7 @@ impl Applier {
         self.write_set(set).await.map(|()| None)
     }
 
-    /// Deletes the hooks that ask for it once their event is done.
+    /// Deletes hook objects with the `hook-succeeded` delete policy once their event has completed.
     pub(super) async fn clear_hooks(&mut self, app: &str, hooks: &[Wanted]) -> Result<Option<Problem>, Lost> {
         let mut refused = None;
         for hook in hooks.iter().filter(|hook| lists(&hook.object, DELETE_POLICY, "hook-succeeded")) {
@@ -93,7 +94,7 @@ impl Applier {
     async fn run_hook(&mut self, hook: &Wanted, run: &str) -> Result<Option<Problem>, Lost> {
         let key = &hook.key;
         let live = self.live_hook(hook).await?;
-        // The failure stands until a later attempt has succeeded.
+        // Keep reporting the failure until a later attempt succeeds.
         let last =
             self.failed_hooks.get(&hook.app).filter(|last| last.run == run && last.key == *key).cloned();
         let failed = last.as_ref().map(|last| last.retry.clone());

@@ -1,7 +1,8 @@
-//! Brings one object to its wanted state, by a server-side apply.
+//! Reconciles one object with its desired state by server-side apply.
 //!
-//! The object's mark shows whether the wanted state is new. A field with a new value is always taken. Any other field
-//! that differs is `drift`, and its mode decides. So each apply is forced, and leaves out the fields that stay.
+//! Hashes in an annotation on the object show which desired values are new, and these are always applied. Any other
+//! field that differs is drift, which is handled according to its mode (see `drift`). Every apply is therefore forced,
+//! and omits the drifted fields that must be left alone.
 
 mod drift;
 
@@ -24,53 +25,53 @@ use crate::plan::{Wanted, is_container};
 use crate::problem::{Pauses, Problem, Retry};
 use crate::readiness::{completion, is_terminating};
 
-/// Pauses after an attempt that costs a write.
+/// Backoff after a failed attempt that involves a write.
 const WRITE: Pauses = (Duration::from_millis(250), Duration::from_secs(60));
-/// Pauses after an attempt that only reads.
+/// Backoff after a failed attempt that only reads.
 const READ: Pauses = (Duration::from_millis(250), Duration::from_secs(10));
 
-/// Which changes an app allows now. It always allows to restore what was applied.
+/// Which changes to an app's objects are currently allowed. Restoring previously applied state is always allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gate {
     Open,
-    /// The objects are those of the last release. A missing one is made, and none is changed.
+    /// The objects come from the previous release: missing ones are created, but none is updated.
     OnlyMissing,
     Closed,
 }
 
-/// How far an object is.
+/// Result of reconciling one object.
 pub(super) enum Outcome {
-    /// The cluster has it in this state.
+    /// The object is applied, and this is its live state.
     Applied(Arc<Value>),
-    /// The cluster needs no object of ours: a Job has run and gone, or the namespace is another's.
+    /// Nothing needs to be applied: a Job has completed and been removed, or the namespace belongs to someone else.
     Needless,
-    /// A change waits at the gate.
+    /// A change is pending, but not allowed yet.
     Waits,
     Lacks(Problem),
 }
 
-/// What the process knows of one object. Without it, the process only asks the server more.
+/// In-memory state of the reconciler for one object. Losing it only costs extra API requests.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// The mark of the wanted object, and the object that it was computed of.
+    /// Hashes of the desired object, and the object from which they were computed.
     mark: Mark,
     marked: Weak<Value>,
-    /// Whether the cluster has had the object with this mark.
+    /// Whether the object has been applied with the current hashes.
     was_applied: bool,
     has_finished: bool,
-    /// The last live state that had no difference.
+    /// The last live state known to have no drift, which need not be compared again.
     quiet: Weak<Value>,
-    /// The values that the cluster had in the random fields.
+    /// Live values of the fields that the chart generates randomly, which are preserved across applies.
     random: BTreeMap<Field, Value>,
     retry: Option<Retry>,
     drift: drift::Memory,
 }
 
-/// One attempt.
+/// Context of one attempt to reconcile an object.
 struct Attempt<'a> {
     wanted: &'a Wanted,
     resource: Resource,
-    /// The wanted object with the values of its Secrets, and without those of its random fields.
+    /// The desired object as it is hashed: with Secret values filled in, and randomly generated fields set to null.
     marked: Arc<Value>,
     salt: String,
     memory: &'a mut Memory,
@@ -78,7 +79,7 @@ struct Attempt<'a> {
 }
 
 impl Memory {
-    /// Notes a new goal, which ends each pause and each fight.
+    /// Resets the backoff and the limit on drift restorations, when the desired cluster state changes.
     pub(super) fn try_again(&mut self) {
         self.retry = None;
         self.drift.try_again();
@@ -88,7 +89,7 @@ impl Memory {
         (self.was_applied, self.has_finished) = (false, false);
     }
 
-    /// Notes that the cluster has lost its data. Only generated values stay.
+    /// Resets this state after the cluster has lost its data, keeping only randomly generated values.
     pub(super) fn start_over(&mut self) {
         *self = Self { random: std::mem::take(&mut self.random), ..Self::default() };
     }
@@ -114,7 +115,7 @@ impl Applier {
         outcome
     }
 
-    /// Notes the Jobs that a controller removed after their success. They do not run again.
+    /// Records the Jobs and Pods that a controller deleted after they succeeded, so that they are not run again.
     pub(super) fn note_finished(&mut self) {
         for (key, last) in std::mem::take(&mut self.live.gone) {
             let memory = self.objects.get_mut(&key).filter(|memory| memory.was_applied);
@@ -168,7 +169,7 @@ impl Applier {
         }
     }
 
-    /// Treats an object that is no member: it is missing, another's, or has lost our label.
+    /// Reconciles an object that is not in the ApplySet: it is missing, belongs to someone else, or has lost its label.
     async fn begin(&mut self, attempt: &mut Attempt<'_>, gate: Gate) -> Result<Outcome, Lost> {
         let Wanted { key, app, is_optional, .. } = attempt.wanted;
         if *is_optional
@@ -213,7 +214,8 @@ impl Applier {
             return Ok(Outcome::Lacks(Problem::failed("Fighting", "something keeps deleting it")));
         }
         let mut body = self.body(attempt);
-        // No object has this version. So the server refuses if another party has just made one of this name.
+        // No object has this resource version, so the server rejects the apply if someone else has just created one of
+        // this name.
         body["metadata"]["resourceVersion"] = json!("1");
         Ok(self.send(attempt, &body, &[]).await?.unwrap_or_else(|refusal| self.refused(attempt, &refusal)))
     }
@@ -272,7 +274,8 @@ impl Applier {
         }
     }
 
-    /// Applies a body. `staying` are the fields in which the answer may differ from the wanted object.
+    /// Sends a server-side apply. `drifted` lists the fields that are deliberately left different from the desired
+    /// object.
     async fn send(
         &mut self,
         attempt: &mut Attempt<'_>,
@@ -289,7 +292,7 @@ impl Applier {
         }))
     }
 
-    /// Returns the wanted object as a member of the ApplySet.
+    /// Returns the body to apply: the desired object with the ApplySet label and Driftless's annotations.
     fn body(&self, attempt: &Attempt<'_>) -> Value {
         let mut body = attempt.whole();
         body["metadata"]["labels"][PART_OF] = json!(self.id);
@@ -345,12 +348,12 @@ impl Applier {
         self.goal.permits(RECREATE, app, key) && !attempt.is_adopted && self.may_replace(key, live)
     }
 
-    /// Returns whether no data is lost if a member is deleted and made again.
+    /// Returns whether an object can be deleted and recreated without losing data.
     pub(super) fn may_replace(&self, key: &ObjectKey, live: &Value) -> bool {
         !is_container(key) && self.why_kept(key, live).is_none()
     }
 
-    /// Returns whether a member is another app's, whose objects this node cannot render.
+    /// Returns whether an object belongs to another app that this node currently cannot render.
     fn belongs_to_unknown(&self, live: &Value, wanted: &Wanted) -> bool {
         let owner = annotation(live, APP);
         owner != wanted.app && self.planning.is_unknown(owner)
@@ -362,7 +365,7 @@ impl Attempt<'_> {
         format!("{}?fieldManager={NAME}&force=true", self.resource.path(&self.wanted.key))
     }
 
-    /// Returns the wanted object. Its random fields have the values that the cluster got first.
+    /// Returns the complete desired object, with randomly generated fields set to their existing live values.
     fn whole(&self) -> Value {
         let mut whole = Value::clone(&self.marked);
         if !self.wanted.random.is_empty() {

@@ -1,4 +1,4 @@
-//! Keeps the plan current. It asks the cluster for its kinds, and renders an app, only when their inputs have changed.
+//! Keeps the apply plan up to date, rerunning API discovery and rendering only when their inputs change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use crate::plan::{Input, Plan, Wanted};
 use crate::problem::{Pauses, Problem, Retry};
 use crate::render::{self, Rendered, Renderer};
 
-/// Pauses between two questions for a kind that the cluster does not serve.
+/// Backoff for repeating API discovery while a needed kind is not served.
 const DISCOVER: Pauses = (Duration::from_millis(100), Duration::from_secs(30));
-/// Pauses while the edge fetches content.
+/// Backoff while the edge is still downloading a release's content.
 const FETCH: Pauses = (Duration::from_millis(100), Duration::from_secs(5));
-/// Pauses after a chart has failed. A person may install helm meanwhile.
+/// Backoff after a chart fails to render. An operator may fix the cause meanwhile, for example by installing helm.
 const RENDER: Pauses = (Duration::from_secs(5), Duration::from_secs(300));
 
-/// The plan, and what it was made of.
+/// The cached apply plan and its inputs: API discovery and rendered releases.
 #[derive(Default)]
 pub(super) struct Planning {
     is_connected: bool,
     pub(super) discovery: Arc<Discovery>,
-    /// Whether the next pass asks for the kinds.
+    /// Whether the next pass must rerun API discovery.
     asks: bool,
-    /// The pause of a question for a missing kind, and whether the last pass missed one.
+    /// Backoff state for rediscovering a missing kind, and whether the last pass needed such a kind.
     missing: (Option<Retry>, bool),
     /// Renderings by app and revision.
     renderings: BTreeMap<(String, String), Rendering>,
@@ -42,12 +42,12 @@ struct Rendering {
 }
 
 impl Planning {
-    /// Notes a new goal.
+    /// Invalidates the plan and schedules API discovery, when the desired cluster state changes.
     pub(super) fn ask_again(&mut self) {
         (self.asks, self.missing, self.plan) = (true, (None, false), None);
     }
 
-    /// Returns whether the plan has an app without all its objects.
+    /// Returns whether `app` failed to render in the current plan, so that its full set of objects is unknown.
     pub(super) fn is_unknown(&self, app: &str) -> bool {
         self.plan.as_ref().and_then(|plan| plan.part(app)).is_some_and(|part| part.problem.is_some())
     }
@@ -58,7 +58,7 @@ impl Planning {
 }
 
 impl Applier {
-    /// Connects, and asks for the cluster's kinds, where that is needed.
+    /// Connects to the API server and reruns API discovery, if either is needed.
     pub(super) async fn discover(&mut self) -> Result<(), Lost> {
         let planning = &mut self.planning;
         if !planning.is_connected {
@@ -81,7 +81,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Notes that the cluster's kinds are not those that this node knows.
+    /// Records that a needed kind is not served as expected, and schedules another API discovery.
     pub(super) fn miss_kind(&mut self) {
         self.planning.missing.1 = true;
         self.again_at(
@@ -89,7 +89,7 @@ impl Applier {
         );
     }
 
-    /// Returns the kind of an object in its version, if the cluster serves it.
+    /// Returns the API resource for an object's kind and version, if the cluster serves it.
     pub(super) fn resource_of(&self, wanted: &Wanted) -> Option<Resource> {
         self.planning.discovery.find(&wanted.key.group, &wanted.key.kind, Some(wanted.version())).cloned()
     }

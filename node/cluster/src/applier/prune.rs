@@ -1,7 +1,7 @@
-//! Deletes the members that the plan no longer has, and uninstalls the apps that the goal no longer names.
+//! Prunes ApplySet members that are no longer in the plan, and uninstalls apps that are no longer desired.
 //!
-//! Nothing is deleted while any app cannot be rendered, because an object may have moved to that app. Objects leave in
-//! the reverse order of their coming: an app before those that it needs, and custom objects before their controllers.
+//! Nothing is pruned while any app fails to render, because an object may have moved to that app. Deletion is in
+//! reverse order of installation: an app before its dependencies, and custom resources before their controllers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::plan::{Plan, Wanted, is_container, lists};
 use crate::problem::{Pauses, Problem, Retry};
 use crate::readiness::is_terminating;
 
-/// Pauses between two looks into a namespace or a definition that holds objects, and after a refusal.
+/// Backoff for retrying to prune an object, such as a non-empty namespace or CRD, or one whose deletion was rejected.
 const LOOK_AGAIN: Pauses = (Duration::from_secs(1), Duration::from_secs(3_600));
 
 /// A member of the ApplySet.
@@ -65,7 +65,7 @@ impl Applier {
         self.forget(plan, &members, &unlisted).await
     }
 
-    /// Returns why pruning leaves a member.
+    /// Returns why an object is protected from pruning, if it is.
     pub(super) fn why_kept(&self, key: &ObjectKey, live: &Value) -> Option<String> {
         let is_volume = key.is("", "PersistentVolumeClaim") || key.is("", "PersistentVolume");
         if annotation(live, ADOPTED) == "true" {
@@ -78,7 +78,8 @@ impl Applier {
         }
     }
 
-    /// Returns the members of all kinds that the ApplySet names, and the kinds that cannot be listed now.
+    /// Lists the members of every kind recorded in the ApplySet. Also returns the kinds that cannot currently be
+    /// listed.
     async fn list_members(
         &mut self,
         plan: &Plan,
@@ -120,7 +121,7 @@ impl Applier {
         Ok((members, unlisted))
     }
 
-    /// Takes one step in uninstalling an app. Returns why it is not gone.
+    /// Advances the uninstallation of an app. Returns why it is not complete yet, if so.
     async fn uninstall(
         &mut self,
         app: &str,
@@ -170,7 +171,7 @@ impl Applier {
         Ok(left)
     }
 
-    /// Returns whether one installed app needs another, directly or not.
+    /// Returns whether `app` depends on `other`, directly or transitively.
     fn needs(&self, app: &str, other: &str) -> bool {
         let (mut open, mut seen) = (vec![app], BTreeSet::new());
         while let Some(next) = open.pop() {
@@ -180,7 +181,8 @@ impl Applier {
         seen.contains(other)
     }
 
-    /// Deletes members, one tier after the other has gone. Returns why some are still there, beside those that stay.
+    /// Deletes members tier by tier, starting each only when the previous one is gone. Returns why some remain,
+    /// ignoring those deliberately kept.
     async fn remove(
         &mut self,
         surplus: &[Member],
@@ -205,7 +207,7 @@ impl Applier {
         members: &BTreeMap<ObjectKey, Member>,
     ) -> Result<Option<Problem>, Lost> {
         let Member { key, resource, live } = member;
-        // A namespace may take long to go, and nothing waits for it.
+        // Deleting a namespace can take a long time, so do not wait for it.
         let leaving =
             (!is_container(key)).then(|| Problem::progressing("Uninstalling", "it is being deleted").at(key));
         let last = self.left.get(key).cloned();
@@ -241,7 +243,7 @@ impl Applier {
         Ok(None)
     }
 
-    /// Returns why a namespace or a definition may hold an object, which would go with it.
+    /// Returns why a Namespace or CRD may still contain objects, which deleting it would also delete.
     async fn held_by(
         &mut self,
         container: &Member,
@@ -259,7 +261,7 @@ impl Applier {
         if let Some(member) = members.keys().find(is_within) {
             return Ok(Some(format!("it holds {member}")));
         }
-        // A kind that the cluster has got since the last question may have objects too.
+        // Rerun discovery, because a kind added since the last one may also have objects.
         let discovery = Discovery::ask(&*self.kubernetes).await?;
         if let Some(group) =
             discovery.stale.iter().find(|group| is_namespace && !group.ends_with("metrics.k8s.io"))
@@ -295,7 +297,8 @@ impl Applier {
         Ok(kinds.is_empty().then(|| "the cluster does not serve its kind".to_owned()))
     }
 
-    /// Drops what the process and the ApplySet know of objects that are gone.
+    /// Removes deleted objects from the reconciler's in-memory state, and unused kinds and namespaces from the
+    /// ApplySet.
     async fn forget(
         &mut self,
         plan: &Plan,
@@ -317,13 +320,14 @@ impl Applier {
     }
 }
 
-/// Returns when an object leaves. The controller of a custom object may have to remove a finalizer from it.
+/// Returns an object's deletion tier: custom resources, then built-in kinds, then Namespaces and CRDs. Custom resources
+/// go first because their controller may have to remove a finalizer.
 fn tier_of(key: &ObjectKey) -> u8 {
     let is_built_in = !key.group.contains('.') || key.group.ends_with(".k8s.io");
     if is_container(key) { 2 } else { u8::from(is_built_in) }
 }
 
-/// Returns whether Kubernetes itself makes an object in each namespace.
+/// Returns whether the object is one that Kubernetes creates automatically in every namespace.
 fn is_in_each_namespace(key: &ObjectKey) -> bool {
     (key.is("", "ServiceAccount") && key.name == "default")
         || (key.is("", "ConfigMap") && key.name == "kube-root-ca.crt")

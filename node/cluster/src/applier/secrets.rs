@@ -1,4 +1,4 @@
-//! Fills Secrets from the files and Secrets of the site, and finds those that workloads need and the site lacks.
+//! Fills in Secret values from site-local files and Secrets, and detects missing Secrets that workloads need.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -18,13 +18,13 @@ use crate::live::Watched;
 use crate::plan::{Part, Plan, Wanted};
 use crate::problem::Problem;
 
-/// Largest file. Kubernetes takes no larger Secret.
+/// Maximum size of a Secret's source file, in bytes, which is Kubernetes' limit on a Secret.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Most Secrets of others that are looked for, for each app. Each has a watch.
+/// Maximum number of externally managed Secrets checked per app, because each needs a watch.
 const NEEDED_MAX: usize = 32;
 
 impl Applier {
-    /// Returns a wanted object, with the values that its `dataFrom` names.
+    /// Returns the desired object, with a Secret's `dataFrom` references resolved to values.
     pub(super) async fn with_secrets(
         &mut self,
         wanted: &Wanted,
@@ -58,7 +58,8 @@ impl Applier {
         Ok(Ok(Arc::new(secret)))
     }
 
-    /// Reports the Secrets that the pods of an app need, and that neither the plan nor the cluster has. Returns one.
+    /// Reports the Secrets that an app's pods need but that are in neither the plan nor the cluster. Returns the first
+    /// one.
     pub(super) async fn missing_secrets(&mut self, plan: &Plan, part: &Part) -> Result<Option<String>, Lost> {
         let mut needed = BTreeSet::new();
         for wanted in &part.objects {
@@ -99,7 +100,8 @@ impl Applier {
     }
 }
 
-/// Reads a file below the directory. So a profile cannot read the node's keys, or any other file of the machine.
+/// Reads a file under `dir`, rejecting paths that leave it, so that a profile cannot read the node's keys or other
+/// files.
 fn read_file(dir: &Path, name: &str) -> Result<Vec<u8>, String> {
     if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
         return Err(format!("{name:?} is not a path below {}", dir.display()));
@@ -114,7 +116,7 @@ fn read_file(dir: &Path, name: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Returns the names of the Secrets without which a pod does not start.
+/// Returns the names of the non-optional Secrets that a pod spec references.
 fn secrets_of(pod: &Value) -> impl Iterator<Item = &str> {
     let containers = || items(&pod["initContainers"]).chain(items(&pod["containers"]));
     let of_env = containers()

@@ -1,4 +1,4 @@
-//! Decides whether it is this node's turn, and writes the Lease and the ApplySet.
+//! Leader election among a site's nodes, and updates of the Lease and the ApplySet parent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::kubernetes::{Lost, Verb};
 use crate::live::Watched;
 use crate::plan::{Plan, Wanted};
 
-/// Time that a holder gets to learn what another node of its site knows.
+/// Time that the Lease holder gets to catch up with another node's newer desired state, before it is displaced.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
 impl Applier {
-    /// Takes the Lease if this node may. Returns the node's state, with the reason.
+    /// Acquires or renews the Lease if this node is eligible. Returns the node's resulting state and the reason for it.
     pub(super) async fn take_turn(&mut self) -> Result<(State, String), Lost> {
         let goal = Arc::clone(&self.goal);
         self.read_parent().await?;
@@ -67,7 +67,7 @@ impl Applier {
         self.put_own(lease(), free).await.map(drop)
     }
 
-    /// Writes into the ApplySet what the plan is about to do.
+    /// Records the plan's kinds, namespaces and pending hooks in the ApplySet, before they are applied.
     pub(super) async fn record(&mut self, plan: &Plan) -> Result<(), Lost> {
         let mut set = self.set.clone();
         set.take_up(&self.goal);
@@ -81,7 +81,7 @@ impl Applier {
         self.write_set(set).await
     }
 
-    /// Replaces the ApplySet, unless it has this content. It fails if another node has written in between.
+    /// Writes the ApplySet parent if its content has changed. Fails if another node has modified it concurrently.
     pub(super) async fn write_set(&mut self, set: ApplySet) -> Result<(), Lost> {
         if set == self.set && !self.parent.is_null() && !is_overruled(&self.parent, &self.goal) {
             return Ok(());
@@ -107,14 +107,15 @@ impl Applier {
         self.set =
             if live.is_null() { ApplySet::default() } else { ApplySet::read(&live).map_err(not_ours)? };
         if live["metadata"]["uid"] != self.parent["metadata"]["uid"] {
-            // The cluster has lost its data, so a missing object is no drift.
+            // A new parent UID means that the cluster has lost its data, so missing objects are not drift.
             self.objects.values_mut().for_each(object::Memory::start_over);
         }
         self.parent = live;
         Ok(())
     }
 
-    /// Records a newer goal while the holder stays at an older one. The holder then sees that it is behind.
+    /// Records this node's newer desired state in the ApplySet if the Lease holder has lagged for too long. The holder
+    /// then sees that it is behind and releases the Lease.
     async fn displace(&mut self) -> Result<(), Lost> {
         let record = &self.set.record;
         let is_ahead = record.goal != self.goal.hash && record.known.lacks(&self.goal.known).is_some();
@@ -152,14 +153,14 @@ impl Applier {
         }
     }
 
-    /// Returns the Lease or the parent, as their watches know them.
+    /// Returns the Lease or the ApplySet parent from the watch cache.
     async fn own(&mut self, resource: Resource) -> Result<Option<Arc<Value>>, Lost> {
         let key = self.own_key(&resource);
         let found = self.live.get(&Watched::one(resource, &key), &key).await?;
         found.map_err(|refusal| Lost::of(&format!("{key} cannot be read"), &refusal))
     }
 
-    /// Creates the Lease or the parent, or replaces the version that `object` names.
+    /// Creates the Lease or the ApplySet parent, or updates it conditionally on the `resourceVersion` in `object`.
     async fn put_own(&mut self, resource: Resource, object: Value) -> Result<Arc<Value>, Lost> {
         let key = self.own_key(&resource);
         let (verb, path) = match object["metadata"]["resourceVersion"].is_null() {

@@ -1,4 +1,4 @@
-//! Requests and watches at a real API server.
+//! HTTP client for a real Kubernetes API server.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
@@ -16,29 +16,29 @@ use super::connection::{Connection, root};
 use super::{Answer, Events, Kubernetes, Lost, Refusal, Verb};
 use crate::Pending;
 
-/// Longest wait for an answer. The server gives a webhook 30 seconds at most.
+/// Timeout for a response. It exceeds the 30 seconds that the API server allows an admission webhook.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
-/// Largest answer, in bytes: a page of 100 objects of the size that etcd allows.
+/// Maximum size of a response, in bytes: enough for a page of 100 objects of etcd's maximum size.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
-/// Largest event of a watch, in bytes. It holds one object, and an API server accepts none above 3 MiB.
+/// Maximum size of a watch event, in bytes. It contains one object, and the API server accepts none above 3 MiB.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 const JSON: &str = "application/json";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
-/// The cluster of a kubeconfig, or the one in which this process runs.
+/// Kubernetes API client that uses a kubeconfig or the in-cluster service account.
 pub struct Client {
     kubeconfig: Option<PathBuf>,
     connection: Mutex<Option<Connection>>,
 }
 
 impl Client {
-    /// Makes a client of a kubeconfig's current context. Without a file, it uses the service account of its pod.
+    /// Creates a client for a kubeconfig's current context or, with `None`, for the pod's service account.
     pub fn new(kubeconfig: Option<PathBuf>) -> Self {
         Self { kubeconfig, connection: Mutex::default() }
     }
 
-    /// Returns the answer to a request if it is a success. It has not read the body of that.
+    /// Sends a request and returns a successful response with its body unread, or else the rejection.
     async fn exchange(&self, verb: Verb, path: &str, body: &Value) -> Answer<Response<Body>> {
         let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let connection = connection.ok_or_else(|| Lost::new("the client has not connected"))?;
@@ -98,7 +98,8 @@ impl Kubernetes for Client {
     }
 }
 
-/// Writes JSON that is also YAML. The server reads an apply as YAML, which refuses or folds some characters.
+/// Serialises JSON that is also valid YAML. The server parses an apply body as YAML, which rejects or folds some
+/// characters unless they are escaped.
 fn encode(body: &Value) -> Vec<u8> {
     let is_special = |c: char| {
         matches!(c, '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
@@ -115,20 +116,21 @@ async fn in_time<T>(answer: impl Future<Output = Answer<T>>) -> Answer<T> {
     tokio::time::timeout(ANSWER_TIMEOUT, answer).await.map_err(late)?
 }
 
-/// Reads a body. One that is no JSON, as that of `/readyz`, becomes a text.
+/// Reads a response body as JSON. One that is not JSON, such as that of `/readyz`, is returned as a string.
 async fn read(response: Response<Body>) -> Result<Value, Lost> {
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
     let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-        true => Lost::new(format!("an answer exceeds the limit of {}", shown(ANSWER_BYTES_MAX as u64))),
-        false => Lost::new(format!("an answer broke off: {}", root(&*error))),
+        true => Lost::new(format!("a response exceeds the limit of {}", shown(ANSWER_BYTES_MAX as u64))),
+        false => Lost::new(format!("a response was interrupted: {}", root(&*error))),
     });
     let bytes = body?.to_bytes();
     Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()))
 }
 
-/// Splits the body of a watch into its lines. Unlike the stream of `kube`, this one tells a break from an end.
+/// Parses a watch response into events, one per line. Unlike the stream in `kube`, it distinguishes a broken connection
+/// from a normal end.
 fn events(response: Response<Body>) -> Events {
-    let broke = |why: String| Lost::new(format!("a watch broke off: {why}"));
+    let broke = |why: String| Lost::new(format!("a watch was interrupted: {why}"));
     let next = move |(mut body, mut bytes): (Body, Vec<u8>)| async move {
         let mut searched = 0;
         loop {

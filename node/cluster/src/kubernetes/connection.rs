@@ -1,7 +1,8 @@
-//! Connects to an API server through `kube`, which knows kubeconfigs, service accounts and credential plugins.
+//! Connects to an API server using `kube`, which handles kubeconfigs, service accounts and credential plugins.
 //!
-//! The client of `kube` refuses certificates of X.509 version 1, which `openssl x509 -req` makes and kubectl takes. So
-//! this module puts the client together from the same parts. It uses no proxy, because a site's cluster is near.
+//! The default `kube` client rejects X.509 version 1 certificates, which `openssl x509 -req` produces and kubectl
+//! accepts, so this module assembles a client from the same components. It uses no proxy, because a site's cluster is
+//! local.
 
 use std::error::Error;
 use std::path::Path;
@@ -22,22 +23,23 @@ use tower::{BoxError, ServiceBuilder};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client with the credentials of one moment.
+/// An HTTP client with the credentials that were current when it was created.
 #[derive(Clone)]
 pub(super) struct Connection {
     pub(super) client: kube::Client,
     pub(super) server: String,
-    /// The end of the client's certificate, if it has one.
+    /// Expiry time of the client certificate, if there is one.
     not_after: Option<jiff::Timestamp>,
 }
 
 impl Connection {
-    /// Reads a kubeconfig's current context, or else the service account of this pod. It sends nothing yet.
+    /// Loads a kubeconfig's current context, or else the pod's service account, without contacting the server.
     pub(super) async fn open(kubeconfig: Option<&Path>) -> Result<Self, String> {
         let config = match kubeconfig {
             None => kube::Config::incluster().map_err(|error| {
                 format!(
-                    "this is no pod with a service account ({}); name a kubeconfig as the last argument",
+                    "not running in a pod with a service account ({}); name a kubeconfig as the last \
+                     argument",
                     cause(&error)
                 )
             })?,
@@ -54,7 +56,7 @@ impl Connection {
             .map_err(|error| format!("the credentials for {server} cannot be used: {}", cause(&*error)))
     }
 
-    /// Explains a 401. The server gives no reason for it.
+    /// Builds the error message for a 401 response, for which the server gives no reason.
     pub(super) fn unauthorized(&self) -> String {
         let now_ms = i64::try_from(driftless_fleet::clock::now_ms()).unwrap_or(i64::MAX);
         match self.not_after.filter(|end| end.as_millisecond() < now_ms) {
@@ -94,12 +96,12 @@ impl Connection {
     }
 }
 
-/// Returns the innermost cause, which names what the system or TLS found.
+/// Returns the message of an error's root cause, which is the operating system or TLS error.
 pub(super) fn root(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string(), root)
 }
 
-/// Takes a client certificate and its key out of a user's entry.
+/// Removes the client certificate and key from a kubeconfig user entry, and returns them parsed.
 fn take_certificate(user: &mut AuthInfo) -> Result<Option<CertifiedKey>, BoxError> {
     let read = |data: Option<&str>, path: Option<String>| -> Result<Option<Vec<u8>>, BoxError> {
         Ok(match (data, path) {
@@ -122,7 +124,8 @@ fn take_certificate(user: &mut AuthInfo) -> Result<Option<CertifiedKey>, BoxErro
     Ok(Some(CertifiedKey::new(chain, key)))
 }
 
-/// Returns the first line of an error with its root. Further lines of a parser's error would quote the credentials.
+/// Formats an error and its root cause, using only their first lines, because a parse error's further lines would quote
+/// credentials.
 fn cause(error: &dyn Error) -> String {
     let [outer, inner] =
         [error.to_string(), root(error)].map(|text| text.lines().next().unwrap_or_default().to_owned());
@@ -134,7 +137,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// A certificate of version 1 without extensions. The test sends nothing, so any key does.
+    /// An X.509 version 1 certificate without extensions. The test makes no connection, so any key will do.
     const OLD: &str = "\
 -----BEGIN CERTIFICATE-----
 MIHSMIGFAhQ+whPDE83LQK78Dyr45u7kAq3nJjAFBgMrZXAwDDEKMAgGA1UEAwwB

@@ -1,4 +1,4 @@
-//! The kinds that a cluster serves, and their paths.
+//! Kubernetes API discovery: the kinds that a cluster serves, and their URL paths.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Kubernetes, Lost, Verb};
 use crate::fields::{items, text};
 
-/// One version of one kind.
+/// One served version of a Kubernetes kind, as reported by API discovery.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Resource {
     pub(crate) group: String,
@@ -18,27 +18,27 @@ pub(crate) struct Resource {
     pub(crate) is_namespaced: bool,
 }
 
-/// What a cluster serves.
+/// Result of API discovery: the cluster's version and the kinds that it serves.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Discovery {
     /// The version of Kubernetes.
     pub(crate) version: String,
     /// The kinds that can be listed and deleted. The preferred version of each comes first.
     pub(crate) resources: Vec<Resource>,
-    /// Groups whose own server does not answer. Their kinds may be missing.
+    /// Groups whose aggregated API server is not responding. Their kinds may be missing from `resources`.
     pub(crate) stale: BTreeSet<String>,
-    /// Each group and version, alone and with each of its kinds, as charts ask for them.
+    /// Every `GROUP/VERSION` and `GROUP/VERSION/KIND`, as charts expect in `.Capabilities.APIVersions`.
     pub(crate) api_versions: BTreeSet<String>,
 }
 
 impl Resource {
-    /// Returns a kind that every cluster has, in version `v1`.
+    /// Returns the API resource of a built-in kind at version `v1`, without discovery.
     pub(crate) fn built_in(group: &str, kind: &str, is_namespaced: bool) -> Self {
         let plural = format!("{}s", kind.to_lowercase());
         Self { group: group.into(), kind: kind.into(), version: "v1".into(), plural, is_namespaced }
     }
 
-    /// Returns the path of the objects in a namespace, or in all for an empty one.
+    /// Returns the URL path of this kind's collection in `namespace`, or in all namespaces if that is empty.
     pub(crate) fn collection(&self, namespace: &str) -> String {
         let Self { group, version, plural, .. } = self;
         let root =
@@ -60,7 +60,7 @@ impl Resource {
 }
 
 impl Discovery {
-    /// Asks a server that is ready. One that still starts would leave custom kinds out.
+    /// Runs API discovery. Fails unless the server is ready, because one that is still starting omits custom resources.
     pub(crate) async fn ask(kubernetes: &dyn Kubernetes) -> Result<Self, Lost> {
         let read = async |verb, path| {
             let answer = kubernetes.send(verb, path, &Value::Null).await?;
@@ -86,7 +86,7 @@ impl Discovery {
         Ok(found)
     }
 
-    /// Returns a kind in one version, or in the preferred one.
+    /// Looks up a kind at the given version, or at the preferred version for `None`.
     pub(crate) fn find(&self, group: &str, kind: &str, version: Option<&str>) -> Option<&Resource> {
         let is_it = |found: &&Resource| found.kind == kind && found.group == group;
         self.resources
@@ -118,7 +118,7 @@ impl Discovery {
     }
 }
 
-/// Escapes a text for a path or a query.
+/// Percent-encodes a string for use in a URL path or query.
 pub(crate) fn escaped(text: &str) -> String {
     text.bytes().fold(String::new(), |mut out, byte| {
         match byte {

@@ -1,7 +1,8 @@
-//! Finds the fields of an object that differ from what was applied, and decides which of them stay.
+//! Detects drift, the fields of a live object that differ from what was applied, and decides whether to restore them.
 //!
-//! The server adds defaults and writes quantities in its own form, so a difference alone proves nothing. A dry run
-//! shows what the server makes of the wanted object. `managedFields` only tell who wrote a field, and how.
+//! The API server adds defaults and normalises quantities, so a textual difference is not necessarily drift. A dry-run
+//! apply shows how the server would store the desired object. `managedFields` is used only to find who wrote a field,
+//! and through which subresource.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,34 +19,36 @@ use crate::apply_set::{MARK, NAME};
 use crate::fields::{self, Field, Mark, annotation, items, text};
 use crate::kubernetes::{Lost, Verb};
 
-/// The process stops restoring an object after so many restorations within [`FIGHT`].
+/// Maximum number of restorations of one object within [`RESTORATION_WINDOW`], after which the reconciler stops
+/// fighting the other writer.
 const RESTORATIONS_MAX: usize = 5;
 const FIGHT: Duration = Duration::from_secs(3_600);
-/// Largest value in a report, in bytes of JSON.
+/// Maximum size of a value in a drift report, in bytes of JSON.
 const VALUE_BYTES_MAX: usize = 700;
 
-/// What is known about the differences of one object.
+/// Cached drift analysis and restoration history of one object.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// Each field that differs, with a hash of both values. It has a writer unless the server made the difference.
+    /// Each differing field, with a hash of its desired and live values and its writer. The writer is `None` if the
+    /// difference is only server-side normalisation.
     known: BTreeMap<Field, (String, Option<Writer>)>,
     restorations: Vec<Instant>,
     has_given_up: bool,
 }
 
-/// The party that changed a field.
+/// The field manager that changed a drifted field.
 #[derive(Debug, Clone, Default)]
 struct Writer {
     manager: String,
     is_scale: bool,
-    /// Whether it owns this very field, and not a list or a map around it.
+    /// Whether the manager owns exactly this field, rather than an enclosing list or map.
     owns_field: bool,
 }
 
-/// The differences of an object.
+/// The drifted fields of an object, split into those to leave alone and those to restore.
 pub(super) struct Verdict {
     pub(super) live: Arc<Value>,
-    /// The fields that stay as they are, each with whether an apply can leave it out.
+    /// The fields to leave unchanged, each with whether an apply can simply omit it.
     pub(super) staying: Vec<(Field, bool)>,
     /// The fields that an apply has to restore.
     pub(super) restored: Vec<Drifted>,
@@ -56,7 +59,8 @@ impl Memory {
         (self.restorations, self.has_given_up) = (vec![], false);
     }
 
-    /// Notes the differences that the server itself has made to an applied body.
+    /// Records the differences between an applied body and the server's response, which are normalisation rather than
+    /// drift.
     pub(super) fn note_answer(&mut self, body: &Value, answer: &Value, staying: &[&Field]) {
         self.known.retain(|field, _| staying.contains(&field));
         for field in fields::differences(body, answer).into_iter().filter(|field| !staying.contains(&field)) {
@@ -65,7 +69,7 @@ impl Memory {
         }
     }
 
-    /// Returns whether the object is restored now, and counts that.
+    /// Counts a restoration and returns true, unless the object has been restored too often recently.
     fn restores(&mut self) -> bool {
         self.restorations.retain(|at| at.elapsed() < FIGHT);
         self.has_given_up |= self.restorations.len() >= RESTORATIONS_MAX;
@@ -75,12 +79,13 @@ impl Memory {
 }
 
 impl Verdict {
-    /// Makes a body leave the staying fields as they are.
+    /// Edits an apply body so that it leaves the tolerated fields unchanged.
     pub(super) fn leave_in(&self, body: &mut Value) {
         for (field, can_omit) in &self.staying {
             match field_at(&self.live, field).filter(|_| !can_omit) {
                 None => fields::remove(body, field),
-                // Without the field, the apply would remove our part of it. The version guards the other's part.
+                // Omitting the field would remove our part of it, so send the live value. The resource version guards
+                // against overwriting a concurrent change.
                 Some(observed) => {
                     fields::set(body, field, observed.clone());
                     body["metadata"]["resourceVersion"] = self.live["metadata"]["resourceVersion"].clone();
@@ -95,7 +100,7 @@ impl Verdict {
 }
 
 impl Applier {
-    /// Judges the differences of a live object, and reports those that stay.
+    /// Finds a live object's drifted fields, decides by mode which to restore, and reports the others.
     pub(super) async fn drift(
         &mut self,
         attempt: &mut Attempt<'_>,
@@ -134,11 +139,12 @@ impl Applier {
         Ok(verdict)
     }
 
-    /// Returns whether a missing object, or one without our marks, is restored now. That happens in every mode.
+    /// Returns whether to restore an object that was deleted or lost its label or annotations, and reports it. This
+    /// applies in every drift mode.
     pub(super) fn restores_whole(&mut self, attempt: &mut Attempt<'_>) -> bool {
         let drifted =
             Drifted { path: vec![attempt.wanted.key.to_string()], is_hidden: true, ..Drifted::default() };
-        // A refused attempt was counted when it began.
+        // A retry was already counted at its first attempt.
         if attempt.memory.retry.is_some() {
             return true;
         }
@@ -148,20 +154,21 @@ impl Applier {
         restores
     }
 
-    /// Reads an object with its managers, and finds out by a dry run which of its differences are real.
+    /// Fetches the object with its `managedFields`, and uses a dry-run apply to separate real drift from server-side
+    /// normalisation.
     async fn look_closely(
         &mut self,
         attempt: &mut Attempt<'_>,
         whole: &Value,
         live: Arc<Value>,
     ) -> Result<(Arc<Value>, Vec<Field>), Lost> {
-        // If the object has just gone, its watch tells the next pass.
+        // If the object has just been deleted, its watch triggers another pass.
         let fresh = self.read(&attempt.resource.path(&attempt.wanted.key)).await?.ok();
         let Some(fresh) = fresh.filter(|fresh| fresh["metadata"]["uid"] == live["metadata"]["uid"]) else {
             return Ok((live, vec![]));
         };
         let dry_run = format!("{}&dryRun=All", attempt.path());
-        // If the server refuses the wanted object, the real apply reports that.
+        // If the server rejects the desired object, the real apply will report the error.
         let expected = self
             .kubernetes
             .send(Verb::Apply, &dry_run, &self.body(attempt))
@@ -177,7 +184,7 @@ impl Applier {
     }
 }
 
-/// Returns the fields that differ, although their wanted values were applied.
+/// Returns the fields that differ from the live object although their desired values have already been applied.
 fn suspects_of(attempt: &Attempt<'_>, whole: &Value, live: &Value) -> Vec<Field> {
     let mut suspects = fields::differences(whole, live);
     if !suspects.is_empty() && annotation(live, MARK) != attempt.memory.mark.0 {
@@ -210,7 +217,7 @@ fn drifted(
     }
 }
 
-/// Returns the last other manager that owns a field, a part of it, or a value around it.
+/// Returns the most recent other field manager that owns the field, a part of it, or an enclosing value.
 fn writer(object: &Value, field: &[String]) -> Writer {
     let others = items(&object["metadata"]["managedFields"]).filter(|entry| entry["manager"] != NAME);
     let owners = others.filter_map(|entry| Some((entry, owns(&entry["fieldsV1"], field)?)));
@@ -224,7 +231,8 @@ fn writer(object: &Value, field: &[String]) -> Writer {
     )
 }
 
-/// Returns whether a set of fields has this very field, or `None` if it has no value around it either.
+/// Returns `Some(true)` if a `fieldsV1` set contains the field, `Some(false)` if it contains only an enclosing value,
+/// and `None` otherwise.
 fn owns(mut set: &Value, field: &[String]) -> Option<bool> {
     let mut list = "";
     for key in field {
