@@ -1,4 +1,4 @@
-//! Turns the release of an app into objects: reads its manifests, and lets `helm template` render its chart.
+//! Renders an app's release to Kubernetes objects, by parsing its manifests and running `helm template` on its chart.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,29 +19,30 @@ use crate::fields::{self, Field, items, text};
 use crate::kubernetes::discovery::Discovery;
 use crate::problem::Problem;
 
-/// Metadata that a server sets. An exported manifest has it, and an apply must not.
+/// Metadata fields that the API server sets. Exported manifests contain them, but an apply must not.
 const OF_SERVER: [&str; 6] =
     ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "selfLink"];
 
-/// The objects of one release, for one site.
+/// The Kubernetes objects of one release, rendered for one site.
 #[derive(Debug, Default)]
 pub(crate) struct Rendered {
     pub(crate) objects: Vec<Made>,
-    /// Whether the release has manifests or a chart at all. It may be meant for the edge's files and hook.
+    /// Whether the release has any manifests or chart. If not, it may be meant only for the edge's files and
+    /// `--on-change` hook.
     pub(crate) is_for_clusters: bool,
-    /// Whether the objects depend on what the cluster serves.
+    /// Whether the release has a chart, whose output depends on API discovery.
     pub(crate) has_chart: bool,
 }
 
-/// One object of a release.
+/// One Kubernetes object of a rendered release.
 #[derive(Debug)]
 pub(crate) struct Made {
     pub(crate) object: Arc<Value>,
-    /// The fields that a chart fills anew each time, such as generated passwords.
+    /// Fields that the chart generates differently on each rendering, such as passwords.
     pub(crate) random: Vec<Field>,
 }
 
-/// What rendering needs beside the app.
+/// Context for rendering apps: the content source, the helm binary and API discovery.
 pub(crate) struct Renderer<'a> {
     pub(crate) content: &'a dyn Content,
     /// The site's namespace in the fleet.
@@ -87,11 +88,11 @@ impl Renderer<'_> {
             .map_err(|why| Problem::progressing(PREFETCHING, why))
     }
 
-    /// Renders a chart twice, which shows its random fields.
+    /// Renders a chart twice and compares the results, to detect randomly generated fields.
     async fn chart(&self, name: &str, app: &App, chart: &[u8]) -> Result<Vec<Made>, Problem> {
         let failed =
-            |error: std::io::Error| Problem::failed("RenderFailed", format!("helm gets no files: {error}"));
-        // A chart may have come through the registry or an import, which do not look into it.
+            |error: std::io::Error| Problem::failed("RenderFailed", format!("cannot write temporary files for helm: {error}"));
+        // Validate the archive here, because the registry and imports do not inspect charts.
         let checked = match chart.len() {
             ..=INPUT_BYTES_MAX => archive::check_chart(&mut &chart[..]),
             _ => Err(limit::too_large(INPUT_BYTES_MAX as u64)),
@@ -134,12 +135,13 @@ impl Renderer<'_> {
     }
 }
 
-/// Returns a hash of what decides the objects of an app. Hooks run once for each.
+/// Returns a hash of the inputs that determine an app's objects. Hooks run once per revision.
 pub(crate) fn revision(app: &App) -> String {
     fields::hash(&[&json!([app.sources, app.values, app.namespace]).to_string()])
 }
 
-/// Gives an object the form in which the server returns it.
+/// Normalises an object to the form that the API server stores: removes status and server-set metadata, and converts a
+/// Secret's `stringData` to `data`.
 pub(crate) fn normalize(object: &mut Value) {
     let Some(map) = object.as_object_mut() else { return };
     map.remove("status");
@@ -168,7 +170,8 @@ pub(crate) fn normalize(object: &mut Value) {
     }
 }
 
-/// Reads the objects of a file. A file in which no document has a kind is meant for another program.
+/// Parses the Kubernetes objects in a manifest file. Returns none if no document has a `kind` or `apiVersion`, as the
+/// file is then meant for another program.
 fn objects(file: &str, bytes: &[u8]) -> Result<Vec<Value>, Problem> {
     let documents = parse_as_kubectl(file, bytes).map_err(|error| invalid(error.to_string()))?;
     if documents

@@ -1,4 +1,4 @@
-//! A site in the time of the test: real profiles and resolution, the real applier, and a modelled API server.
+//! Test fixture: a site in virtual time, with real profile resolution, the real reconciler and a fake API server.
 #![allow(clippy::unwrap_used)]
 
 mod charts;
@@ -32,7 +32,7 @@ use crate::kubernetes::Verb;
 use crate::{Content, Edge, Goal, Options, Pending, Report};
 use server::{Connection, Server};
 
-/// The documents of a site, its content, and its cluster.
+/// A test site: its replica, release content and fake cluster.
 struct Site {
     replica: Replica<MemoryStore>,
     blobs: Arc<Blobs>,
@@ -43,7 +43,7 @@ struct Site {
 #[derive(Default)]
 struct Blobs(Mutex<BTreeMap<String, Vec<u8>>>);
 
-/// One process. Dropping it kills it.
+/// A running reconciler. Dropping it simulates killing the process.
 struct Process {
     goals: watch::Sender<Option<Arc<Goal>>>,
     reports: watch::Sender<Report>,
@@ -120,7 +120,7 @@ impl Site {
         Goal::of(&self.replica, &place, &survey.site.unwrap().1, &background.unwrap())
     }
 
-    /// Starts a process without a goal, which dies with its last write.
+    /// Starts a reconciler with no desired state, which crashes at its `writes`-th write.
     fn start_for(&self, writes: usize) -> Process {
         let (goals, reports, writes_left) =
             (watch::Sender::default(), watch::Sender::default(), watch::Sender::new(writes));
@@ -137,14 +137,15 @@ impl Site {
         Process { goals, reports, writes_left, _task: task }
     }
 
-    /// Starts the process of node `a`, and lets it reach its goal.
+    /// Starts the reconciler of node `a`, and lets it converge.
     async fn start(&self) -> Process {
         let process = self.start_for(usize::MAX);
         self.offer(&process).await;
         process
     }
 
-    /// Passes the site's goal on if it has one, as an edge does, and lets a few seconds pass.
+    /// Sends the site's desired cluster state, if any, to the reconciler as an edge would, and advances time by a few
+    /// seconds.
     async fn offer(&self, process: &Process) {
         if let Some(goal) = self.goal("a") {
             process.goals.send_replace(Some(Arc::new(goal)));
@@ -152,7 +153,7 @@ impl Site {
         pass(3).await;
     }
 
-    /// Writes the profile with only these apps, and offers the goal.
+    /// Writes a profile with only these apps, and sends the resulting desired state to the reconciler.
     async fn run(&mut self, process: &Process, apps: &str) {
         self.profile(apps, json!({}), json!({}));
         self.offer(process).await;
@@ -170,7 +171,7 @@ impl Site {
         !self.server.get(name).is_null()
     }
 
-    /// Takes the names of the objects that were written since the last call, without the Lease.
+    /// Returns and clears the names of the objects written since the last call, excluding the Lease.
     fn writes(&self) -> Vec<String> {
         let requests = std::mem::take(&mut self.server.state().requests);
         let writes =
@@ -194,7 +195,7 @@ impl Process {
         status.apps.get(name).unwrap_or_else(|| panic!("no {name} in {status:?}")).clone()
     }
 
-    /// Requires the state of an app, and its reason.
+    /// Asserts an app's state and reason, and returns its message.
     #[track_caller]
     fn shows(&self, name: &str, state: Readiness, reason: &str) -> String {
         let app = self.app(name);

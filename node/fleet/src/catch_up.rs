@@ -1,15 +1,15 @@
-//! Catch-up of a node that was restored from a snapshot.
+//! Blocks writes on a node restored from a snapshot until it has caught up.
 //!
-//! The node lacks the events that it wrote after the snapshot; its peers hold them. A change made now would
-//! start from an older state, and could lose to values that were replaced long ago. A revocation could
-//! withdraw events that this node does not know. So the node refuses changes until it has caught up. It says
-//! so, and reads go on.
+//! The node lacks the events that it wrote after the snapshot, which only its peers have. A write made now would be
+//! based on stale state and could lose to values that were replaced long ago, and a revocation could invalidate events
+//! that this node does not know about. The node therefore rejects writes, with an explanation, but continues to serve
+//! reads.
 //!
-//! The node waits for one other hub. If the fleet has no other hub, it waits for every connected site. Events
-//! that only an unreachable peer holds arrive later, as after any partition.
+//! It waits until it is in sync with one other hub or, if the fleet has no other hub, with every connected site. Events
+//! that only an unreachable peer has arrive later, as after any partition.
 //!
-//! A bundle that a peer made for this node counts as a session with that peer. If no peer is left that holds
-//! its events, the operator restores the node with `--alone`. It then does not wait.
+//! A bundle that a peer created for this node counts as a session with that peer. If no peer has the node's events any
+//! more, the operator restores it with `--alone`, which skips the wait.
 
 use std::collections::BTreeMap;
 
@@ -20,18 +20,18 @@ use driftless_sync::proto::{Engine, PeerKind, PeerState};
 
 use crate::held::Held;
 
-/// Name of the node's own record that it has to catch up. The value is empty until a complete bundle arrives.
-/// Then it names the kind of the bundle's maker.
+/// Key of the local record that marks the node as catching up. Its value is empty until a complete bundle arrives, and
+/// then records whether a hub or a site created it.
 const KEY: &str = "restored";
 const BY_HUB: &[u8] = b"hub";
 const BY_SITE: &[u8] = b"site";
 
-/// Records that the store was just restored from a snapshot.
+/// Marks the node as restored from a snapshot, so that it rejects writes until it has caught up.
 pub fn note(held: &mut Held) -> Result<(), StoreError> {
     held.set_local(KEY, Some(vec![]))
 }
 
-/// Returns why the node refuses changes, or `None` if it takes them. Costs one read of the store.
+/// Returns an explanation if the node rejects writes because it is still catching up. Costs one store read.
 pub fn waits(held: &Held) -> Result<Option<&'static str>, StoreError> {
     let why = "this node was restored from a snapshot, and takes no changes until it has fetched its own \
                later events from a hub (the only hub of a fleet fetches them from the sites); `driftless peers` \
@@ -39,8 +39,8 @@ pub fn waits(held: &Held) -> Result<Option<&'static str>, StoreError> {
     Ok(held.local(KEY)?.map(|_| why))
 }
 
-/// Records a complete bundle: this node took all of it, and lacks nothing that its maker holds. The bundle
-/// counts as a session with a maker that is in sync.
+/// Records that the node has imported a complete bundle and now has everything that its creator had. This counts as
+/// being in sync with that peer.
 pub fn carried(held: &mut Held, maker: &PeerKind) -> Result<(), StoreError> {
     match held.local(KEY)? {
         Some(_) => held.set_local(KEY, Some(if maker.is_hub() { BY_HUB } else { BY_SITE }.to_vec())),
@@ -48,8 +48,7 @@ pub fn carried(held: &mut Held, maker: &PeerKind) -> Result<(), StoreError> {
     }
 }
 
-/// Ends the wait once this node holds everything that the peers in question hold. Returns true if the wait
-/// ended now.
+/// Ends the catch-up once this node has all events of the required peers. Returns true if it ended in this call.
 pub fn look(held: &mut Held, engine: &Engine) -> Result<bool, StoreError> {
     let Some(carried) = held.local(KEY)? else { return Ok(false) };
     let has_others = has_other_hubs(held)?;
@@ -57,7 +56,7 @@ pub fn look(held: &mut Held, engine: &Engine) -> Result<bool, StoreError> {
     peers.retain(|peer| peer.session.is_some() && (peer.peer.kind.is_hub() || !has_others));
     let shown: BTreeMap<Author, _> =
         engine.acknowledged().map(|(peer, vectors)| (peer.key, vectors)).collect();
-    // If a peer in sync sent no vector for a scope, both sides hold equal events of it.
+    // If an in-sync peer sent no version vector for a scope, both sides have the same events in it.
     let mut whole = peers.iter().map(|peer| {
         let mut vectors = shown.get(&peer.peer.key).into_iter().flatten();
         peer.state == PeerState::InSync

@@ -1,17 +1,18 @@
-//! The wall clock, read in one place.
+//! The process's single source of wall-clock time.
 //!
-//! A hub tells an edge the time. If the machine's clock differs, the process keeps the difference and leaves that clock
-//! alone. The difference ends once the machine's clock is set.
+//! A hub sends edges the current time. If the system clock differs, the process applies an offset rather than changing
+//! that clock. The offset is dropped as soon as the system clock is set.
 
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A clock within this much of the told time counts as right. A jump of this much counts as setting it.
+/// Maximum clock skew from a hub's time that needs no correction, in milliseconds. A larger jump of the system clock
+/// means that it has been set.
 pub const TOLERANCE_MS: u64 = 5 * 60 * 1_000;
 
 static CORRECTION: RwLock<Option<Correction>> = RwLock::new(None);
 
-/// One moment by three clocks.
+/// A clock offset, stored as the same instant by the hub's clock, the system clock and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Correction {
     told_ms: u64,
@@ -20,7 +21,7 @@ struct Correction {
 }
 
 impl Correction {
-    /// Returns the time, unless the machine's clock has jumped.
+    /// Returns the corrected time, or `None` if the system clock has jumped since the correction.
     fn time_ms(self, machine_ms: u64, elapsed: Duration) -> Option<u64> {
         let expected_ms = self.machine_ms.saturating_add(milliseconds(elapsed));
         let time_ms = self.told_ms.saturating_add(machine_ms).saturating_sub(self.machine_ms);
@@ -28,25 +29,26 @@ impl Correction {
     }
 }
 
-/// Returns the milliseconds since 1970; 0 if the clock is set to an earlier time.
+/// Returns the corrected time in Unix milliseconds, or 0 if the clock is before 1970.
 pub fn now_ms() -> u64 {
     let machine_ms = machine_ms();
     let correction = *CORRECTION.read().unwrap_or_else(PoisonError::into_inner);
     correction.and_then(|known| known.time_ms(machine_ms, known.at.elapsed())).unwrap_or(machine_ms)
 }
 
-/// Returns the seconds since 1970.
+/// Returns the corrected time in Unix seconds.
 pub fn now_seconds() -> u64 {
     now_ms() / 1_000
 }
 
-/// Returns the milliseconds since 1970 by the machine's own clock.
+/// Returns the uncorrected system time in Unix milliseconds.
 #[expect(clippy::disallowed_methods, reason = "shell: reads the clock")]
 pub fn machine_ms() -> u64 {
     milliseconds(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-/// Tells this process the time. Returns whether the machine's clock is wrong by it.
+/// Sets the process's clock offset from a hub's time. Returns whether the system clock is off by more than
+/// [`TOLERANCE_MS`].
 #[expect(clippy::disallowed_methods, reason = "shell: reads the clock")]
 pub fn correct(told_ms: u64) -> bool {
     let machine_ms = machine_ms();

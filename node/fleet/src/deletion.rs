@@ -1,21 +1,20 @@
-//! Deletion marks: resources that controllers still have to let go.
+//! Deferred deletion with finalizers, as in Kubernetes.
 //!
-//! A controller adds a finalizer to a resource. A deletion then only marks the resource, and sites run it
-//! until the controller has removed its finalizer. A node keeps marks and finalizers as annotations, so that
-//! nodes of the first release keep them too.
+//! Deleting a resource that has finalizers only marks it, and sites keep running it until controllers have removed them
+//! all. The mark and the finalizers are stored as annotations, so that nodes running the first release preserve them.
 
 use driftless_core::document::NODE_ANNOTATIONS;
 use serde_json::Value;
 
-/// Annotation with the time of a deletion that is not complete, behind [`NODE_ANNOTATIONS`].
+/// Annotation with the time at which a pending deletion was requested, without the [`NODE_ANNOTATIONS`] prefix.
 pub const DELETION: &str = "deletion";
-/// Start of the annotations that hold one finalizer each, behind [`NODE_ANNOTATIONS`].
+/// Name prefix of the annotations that each store one finalizer, following the [`NODE_ANNOTATIONS`] prefix.
 pub const FINALIZER: &str = "finalizer.";
 
-/// Returns whether a stored resource is marked as deleted, and no finalizer holds it.
+/// Returns whether a stored resource is marked for deletion and has no finalizers left.
 ///
-/// Two hubs that are apart can each remove a finalizer, or one can mark the resource while the other removes
-/// the last finalizer. So a hub that hears of both completes the deletion.
+/// This state arises when partitioned hubs each remove a finalizer, or when one marks the resource while another
+/// removes the last finalizer. A hub that receives both writes completes the deletion.
 pub fn is_due(stored: &Value) -> bool {
     let annotations = stored.pointer("/metadata/annotations").and_then(Value::as_object);
     let names = || {

@@ -1,7 +1,7 @@
-//! Survey of a node's own site: the site's desired configuration, and the scopes that the node needs for it.
+//! Resolves a node's own site: its desired configuration, and the scopes that the node must replicate for it.
 //!
-//! Resolution is pure and lives in [`driftless_core::resolve`]. [`crate::inputs`] collects its inputs, both
-//! for the edge that applies a configuration and for the API. This module writes nothing.
+//! Resolution itself is pure and lives in [`driftless_core::resolve`]. [`crate::inputs`] collects its inputs, both for
+//! the edge that applies a configuration and for the API. This module writes nothing.
 
 pub mod goal;
 
@@ -16,36 +16,38 @@ use serde_json::Value;
 
 use crate::inputs::{NamespaceInputs, Relevant, SiteFacts};
 
-/// Maximum number of apps that the nodes of one site fetch, in order of name. Resolution lacks the others.
+/// Maximum number of apps that a site's nodes replicate, chosen in name order. Further apps are missing from
+/// resolution.
 const APPS_MAX: usize = 1_024;
 
-/// The result of surveying the replica.
+/// A site's desired configuration, and the scopes that its nodes must replicate.
 #[derive(Debug, Clone)]
 pub struct Survey {
-    /// The site and its desired configuration; `None` if this node does not hold the site.
+    /// The site and its desired configuration; `None` if the site is not in this node's replica.
     pub site: Option<(SiteFacts, Resolution)>,
-    /// The scopes that the node wants to hold.
+    /// The scopes that the node must replicate.
     pub interest: BTreeSet<Scope>,
 }
 
-/// What a survey has found besides the desired configuration.
+/// By-products of resolving a site, used for prefetching content and for the site's cluster.
 #[derive(Debug, Clone)]
 pub struct Background {
-    /// The objects that may matter to the site.
+    /// The profiles, overrides, apps and releases that may affect the site.
     pub inputs: NamespaceInputs,
-    /// The configuration after the next waves of rollouts, if one of them reaches the site.
+    /// The configuration that the site will have after the next rollout waves, if any of them includes it.
     pub next: Option<Resolution>,
-    /// What the layers say about the site's cluster.
+    /// The resolved settings for the site's Kubernetes cluster.
     pub cluster: Cluster,
 }
 
-/// Resolves a site's desired configuration, and returns the scopes that it takes. They are the fleet, the
-/// namespace's profiles, the site itself, and the apps that profiles, overrides and next waves name. Entries of
-/// the site's programs belong to it once there are any.
+/// Resolves a site's desired configuration and determines the scopes that it needs.
 ///
-/// The node wants an app before it holds anything of it, because the channels are unknown until then. An
-/// invalid selector can hide which profiles apply. The node then wants the apps of every profile that may
-/// apply, and keeps its catalog.
+/// These are the fleet, the namespace's profiles, the site itself, its embedded store entries once there are any, and
+/// the apps that profiles, overrides and next rollout waves reference.
+///
+/// An app is included before any of its data has arrived, because its channels are unknown until then. If an invalid
+/// selector hides which profiles apply, the apps of every candidate profile are included, so the node keeps its
+/// catalog.
 pub fn survey(
     held: &Replica,
     namespace: &str,
@@ -55,7 +57,7 @@ pub fn survey(
     survey_with_inputs(held, namespace, site, relevant).map(|(survey, _)| survey)
 }
 
-/// Surveys as [`survey`] does, and also returns the background of a site that the node holds.
+/// Like [`survey`], but also returns the [`SurveyDetails`] if the site exists.
 pub fn survey_with_inputs(
     held: &Replica,
     namespace: &str,
@@ -65,22 +67,22 @@ pub fn survey_with_inputs(
     survey_in(&held.latest(), namespace, site, relevant)
 }
 
-/// Returns the function that tells the sync engine which scopes a state of a site depends on.
+/// Returns a callback with which the sync engine determines the scopes that a site needs in a given replica view.
 pub fn required_scopes(namespace: String, site: String) -> RequiredScopes {
     let (mut relevant, mut scopes) = (Relevant::default(), BTreeSet::new());
     Box::new(move |view| {
         if !relevant.passes_over_in(view) {
             match survey_in(view, &namespace, &site, &mut relevant) {
                 Ok((survey, _)) => scopes = survey.interest,
-                // The applier meets the same error, reports it, and keeps the active configuration.
-                Err(error) => tracing::warn!(%error, "the scopes that the site needs cannot be determined"),
+                // The edge's applier hits the same error, reports it and keeps the active configuration.
+                Err(error) => tracing::warn!(%error, "cannot determine the scopes that the site needs"),
             }
         }
         scopes.clone()
     })
 }
 
-/// Does the same as [`survey_with_inputs`] in a view of the replica. An edge applies that of [`Replica::complete`].
+/// Like [`survey_with_inputs`], but in a view of the replica. An edge applies the result for [`Replica::complete`].
 pub fn survey_in(
     held: &ReplicaView<'_>,
     namespace: &str,
@@ -125,7 +127,7 @@ fn wanted_apps<'i>(inputs: &Inputs<'i>, resolution: &Resolution) -> BTreeSet<&'i
     profiles.chain(overrides).flat_map(|object| apps_of(object.spec)).collect()
 }
 
-/// Returns the apps that a spec names, except those that it removes.
+/// Returns the apps that a spec references, except those that it removes with `$delete`.
 fn apps_of(spec: &Value) -> impl Iterator<Item = &str> {
     let entries = spec.get("apps").and_then(Value::as_array).into_iter().flatten();
     entries.filter(|entry| entry["$delete"] != true).filter_map(|entry| entry["app"].as_str())

@@ -1,4 +1,5 @@
-//! Drift: differences between a site's active configuration and what is there, and the modes that profiles set.
+//! Drift: differences between a site's active configuration and its observed state, and the modes that control how they
+//! are handled.
 
 use std::sync::Arc;
 
@@ -10,47 +11,47 @@ use serde_json::Value;
 
 use crate::window::setting;
 
-/// Annotation of a profile with its modes, such as `Inform, net=Enforce, pos.debug=Ignore`.
+/// Profile annotation that sets drift modes, such as `Inform, net=Enforce, pos.debug=Ignore`.
 pub const MODES: &str = "driftless.dev/drift";
 
-/// What an edge does about a difference.
+/// How an edge handles drift.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// The edge reports and restores it.
+    /// The edge reports the drift and restores the desired value.
     #[default]
     Enforce,
-    /// The edge reports it.
+    /// The edge only reports the drift.
     Inform,
-    /// The edge leaves it alone.
+    /// The edge neither reports nor restores the drift.
     Ignore,
 }
 
-/// One value that is not as the edge made it.
+/// One value whose observed state differs from the active configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Difference {
-    /// Where the edge saw it: the name of a file, or `check`.
+    /// Where the drift was observed: a file name, or `check`.
     pub source: &'static str,
-    /// The keys from the top of the configuration: `values` or `apps` comes first. None stand for the whole source.
+    /// Path of the value, starting with `values` or `apps`. Empty if the source differs as a whole.
     pub keys: Vec<String>,
     /// The value of the active configuration, if it has one.
     pub desired: Option<Value>,
-    /// The value that is there, if any.
+    /// The observed value, if any.
     pub observed: Option<Value>,
 }
 
-/// The modes of one profile.
+/// The drift modes that one profile's annotation sets.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Rules {
-    /// The mode for the values that the profile sets.
+    /// Default mode for the values that the profile sets.
     own: Option<Mode>,
     paths: Vec<(Path, Mode)>,
 }
 
-/// The modes of a site: the rules of its profiles with the values that these set, highest priority first.
+/// A site's drift modes: each of its profiles with that profile's rules, highest priority first.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Modes(Vec<(Rules, Arc<Value>)>);
 
-/// Returns the state of a site whose condition `Compliant` has this status.
+/// Returns a site's compliance state for the status of its `Compliant` condition.
 pub fn state(status: &str) -> &'static str {
     match status {
         "True" => "Compliant",
@@ -60,7 +61,7 @@ pub fn state(status: &str) -> &'static str {
 }
 
 impl Modes {
-    /// Reads profiles, highest priority first. An invalid annotation counts as none.
+    /// Parses the drift modes of profiles, given highest priority first. Invalid annotations are ignored.
     pub fn of(profiles: &[Arc<Value>]) -> Self {
         let rules = |profile: &Value| setting(profile, MODES).and_then(|text| Rules::parse(text).ok());
         if profiles.iter().all(|profile| rules(profile).is_none()) {
@@ -74,10 +75,10 @@ impl Modes {
         )
     }
 
-    /// Returns the mode at the keys of a [`Difference`].
+    /// Returns the mode for the path of a [`ConfigDrift`].
     ///
-    /// The highest profile that names the path or sets its value decides. Otherwise the highest profile with a
-    /// mode of its own does.
+    /// The highest profile that has a rule for the path or sets its value decides. Otherwise the highest profile with a
+    /// default mode does.
     pub fn at(&self, keys: &[String]) -> Mode {
         let path = keys.split_first().filter(|(part, _)| *part == "values").map(|(_, path)| path);
         let decided = self.0.iter().find_map(|(rules, profile)| {
@@ -88,9 +89,10 @@ impl Modes {
         decided.or_else(|| self.0.iter().find_map(|(rules, _)| rules.own)).unwrap_or_default()
     }
 
-    /// Returns the mode that profiles give a field of an object in the cluster, or `None` if they give none.
+    /// Returns the drift mode for a field of a Kubernetes object, or `None` if no profile specifies one.
     ///
-    /// The highest profile that names the field or sets it decides, and then the highest one that names the app.
+    /// The highest profile that has a rule for the field or sets it decides, and otherwise the highest one that lists
+    /// the app.
     pub fn in_cluster(&self, app: &str, object: &str, field: &[String]) -> Option<Mode> {
         let path = [&[object.to_owned()], field].concat();
         let by_field = self.0.iter().find_map(|(rules, profile)| {
@@ -105,7 +107,7 @@ impl Modes {
 }
 
 impl Rules {
-    /// Returns the mode of the longest named path at or above this one.
+    /// Returns the mode of the rule with the longest prefix of `path`.
     fn named(&self, path: &[String]) -> Option<Mode> {
         let named = self.paths.iter().filter(|(above, _)| path.starts_with(above.keys()));
         named.max_by_key(|(above, _)| above.keys().len()).map(|(_, mode)| *mode)
@@ -137,12 +139,12 @@ impl Rules {
 }
 
 impl Difference {
-    /// Returns a difference of a source as a whole.
+    /// Creates a drift entry for a source that differs as a whole.
     pub fn whole(source: &'static str) -> Self {
         Self { source, keys: vec![], desired: None, observed: None }
     }
 
-    /// Compares the values and apps of two whole configurations. A list is one value.
+    /// Compares the `values` and `apps` of two configurations. Lists are compared as single values.
     pub fn between(source: &'static str, desired: &Value, observed: &Value) -> Vec<Self> {
         let mut found = vec![];
         for part in ["values", "apps"] {
@@ -151,7 +153,7 @@ impl Difference {
         found
     }
 
-    /// Returns the path for people: `pos.replicas`, `app pos.version`, or nothing for a whole source.
+    /// Returns the path for display: `pos.replicas`, `app pos.version`, or an empty string for a whole source.
     pub fn path(&self) -> String {
         let Some((part, keys)) = self.keys.split_first() else { return String::new() };
         let path = Path::new(keys).map_or_else(|_| keys.join("."), |path| path.to_string());
@@ -188,7 +190,7 @@ fn compare(
             let added = observed.keys().filter(|key| !desired.contains_key(*key));
             desired.keys().chain(added).for_each(|key| below(key, desired.get(key), observed.get(key)));
         }
-        // Each value of a map that is gone has a mode of its own.
+        // Report each value of a missing map separately, because each can have its own mode.
         (Some(Value::Object(desired)), _) if !desired.is_empty() => {
             desired.iter().for_each(|(key, value)| below(key, Some(value), None));
         }

@@ -1,50 +1,49 @@
-//! Readers follow the changes of a replica here, and nowhere else.
+//! Change cursors, the only mechanism by which derived state tracks a replica.
 //!
-//! A node derives caches, reports and watches from its replica. Each of them keeps a [`Follower`], which tells it
-//! what changed since it last looked. The replica drops old changes. A reader that comes too late starts over
-//! from the present state.
+//! Each cache, report and watch on a node has a [`ChangeCursor`] that returns what has changed since its last poll. The
+//! replica retains only recent changes, so a reader that falls too far behind must rebuild from the current state.
 
 use driftless_core::name::Document;
 use driftless_core::replica::{Change, Expired, Replica};
 
-/// A reader's place in the changes of a replica.
+/// A reader's position in a replica's stream of changes.
 ///
-/// A reader that fails to use the news goes on from an earlier copy, and gets them again.
+/// If processing the changes fails, the reader can resume from an earlier copy of the cursor and receive them again.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Follower {
-    /// Log position of the last look; `None` before the first.
+    /// Log position at the last poll; `None` before the first.
     position: Option<u64>,
-    /// Version of the replica's knowledge about keys at that time.
+    /// Version of the replica's authority state (enrolments and revocations) at the last poll.
     authority: u64,
 }
 
-/// The replica's changes since a reader last looked.
+/// What has changed in a replica since a cursor was last polled.
 #[derive(Debug)]
 pub struct News<I> {
-    /// The changed documents, some several times. With `None`, the reader starts over.
+    /// The changed documents, possibly with duplicates. `None` means that the reader must rebuild from scratch.
     pub documents: Option<I>,
-    /// Whether the standing of a key changed. Documents then change before the replica lists each of them.
+    /// Whether a key was enrolled or revoked. Documents can then change before the replica lists them as changed.
     pub authority_changed: bool,
 }
 
 impl Follower {
-    /// A reader goes on after a log position that it knows.
+    /// Creates a cursor positioned after a known log position.
     pub fn after(position: u64) -> Self {
         Self { position: Some(position), authority: 0 }
     }
 
-    /// A reader starts at the present state, which it has just read.
+    /// Creates a cursor at the replica's current position, for a reader that has just read the current state.
     pub fn now(replica: &Replica) -> Self {
         Self { position: Some(replica.position()), authority: replica.authority().version() }
     }
 
-    /// Returns the log position up to which the reader knows the changes.
+    /// Returns the log position up to which changes have been consumed.
     pub fn position(&self) -> u64 {
         self.position.unwrap_or_default()
     }
 
-    /// The reader learns which documents changed since the last call. They include staged writes, which the
-    /// next call lists again.
+    /// Returns the documents changed since the last call, and advances the cursor. Staged writes are included, and are
+    /// listed again by the next call.
     pub fn look<'r>(&mut self, replica: &'r Replica) -> News<impl Iterator<Item = &'r Document> + use<'r>> {
         let last = std::mem::replace(self, Self::now(replica));
         News {
@@ -53,10 +52,10 @@ impl Follower {
         }
     }
 
-    /// The reader gets up to `limit` durable changes since the last call, oldest first.
+    /// Returns up to `limit` durable changes since the last call, oldest first, and advances the cursor.
     ///
-    /// It gets an error if the replica has dropped some of them, and at the first call. The next call then
-    /// goes on from the present state.
+    /// Fails at the first call, and if the replica has discarded some of the changes. The next call then continues from
+    /// the current state.
     pub fn changes(&mut self, replica: &Replica, limit: usize) -> Result<Vec<Change>, Expired> {
         let last = std::mem::replace(self, Self::now(replica));
         let expired = Expired { after: 0, oldest: replica.position() };

@@ -1,7 +1,7 @@
-//! The type of a node's replica.
+//! The concrete replica type that nodes use.
 
 use driftless_core::replica::Replica;
 use driftless_core::store::Store;
 
-/// A replica with the store engine that the node uses.
+/// A node's replica, backed by a boxed storage engine.
 pub type Held = Replica<Box<dyn Store>>;

@@ -1,4 +1,4 @@
-//! Answers of hubs to the question how far events have come.
+//! Responses of hubs to queries about how far events have propagated.
 
 use driftless_sync::proto::PeerDelivery;
 
@@ -11,16 +11,16 @@ pub struct HubName {
     pub region: String,
 }
 
-/// The answer of one hub.
+/// One hub's response to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Told<T> {
-    /// The hub that answers; the node itself comes first.
+    /// The responding hub. In a list of responses, the local node comes first.
     pub hub: HubName,
-    /// The answer, or the reason why there is none.
+    /// The response, or the reason why there is none.
     pub said: Result<T, Silence>,
 }
 
-/// Reason why a hub gives no answer.
+/// Reason why a hub did not respond to a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Silence {
     /// This node has no session with the hub.
@@ -32,16 +32,16 @@ pub enum Silence {
         /// Whether an operator has cut the link at this node.
         cut: bool,
     },
-    /// The hub did not answer in time, or the session ended meanwhile.
+    /// The hub did not respond in time, or the session ended first.
     Late,
-    /// The hub has too many questions to answer.
+    /// The hub has too many queries in progress.
     Busy,
 }
 
-/// The deliveries of one event.
+/// Delivery status of one event across the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Deliveries {
-    /// Whether the queried node holds the event.
+    /// Whether the queried node stores the event.
     pub holds: bool,
     /// Deliveries between the queried node and the other hubs.
     pub hubs: Vec<PeerDelivery>,

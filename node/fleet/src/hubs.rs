@@ -1,4 +1,4 @@
-//! The hubs of the fleet, the capabilities of nodes, and the limits that hubs hold writes to.
+//! The fleet's hubs, node capabilities, and the limits that hubs enforce on writes.
 
 pub mod capabilities;
 pub mod content;
@@ -12,7 +12,7 @@ use driftless_core::name::Kind;
 use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
 
-/// Returns name and key of each hub that is not revoked, by name.
+/// Returns the name and key of each hub that has not been revoked, sorted by name.
 pub fn enrolled(replica: &Replica) -> Result<Vec<(String, Option<Author>)>, StoreError> {
     let mut hubs = vec![];
     for hub in replica.names(Kind::Hub, None, &LabelSelector::new()) {

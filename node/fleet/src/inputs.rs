@@ -1,9 +1,8 @@
-//! Inputs of resolution, taken from a replica: the objects of a namespace, and the facts of its sites.
+//! Collects the inputs of configuration resolution from a replica: a namespace's objects, and facts about its sites.
 //!
-//! Collecting copies handles, not documents, so it is short enough for the replica's owner. Resolving happens
-//! elsewhere, on the collected inputs. This module picks the revision of a profile and leaves out expired
-//! overrides. [`driftless_core::resolve`] merges the layers. This module reads no clock: an event records
-//! that an override is over.
+//! Collecting only clones reference-counted handles, so it is fast enough for the writer thread; resolving then runs
+//! elsewhere. This module selects each profile's revision and omits expired overrides, and [`driftless_core::resolve`]
+//! merges the layers. It reads no clock, because the expiry of an override is recorded as an event.
 
 pub(crate) mod archive;
 mod as_of;
@@ -37,14 +36,15 @@ pub use one_site::Relevant;
 pub use pinned_revisions::pin;
 pub(crate) use pinned_revisions::spec_at;
 pub use pinned_revisions::{Pins, applying_state, state_at};
-// The name of the first release, kept so that programs that use it still compile.
+// The type's name in the first release, kept for source compatibility.
 #[doc(hidden)]
 pub use read_model::ReadModel as KeptInputs;
 pub use read_model::{ReadModel, SitesFacts, site_of};
 pub use selectors::Reaches;
 pub(crate) use versions::versions_in;
 
-/// The objects of one namespace that decide the desired configuration of its sites. Each list is sorted by name.
+/// The profiles, overrides, apps and releases of one namespace, which determine its sites' desired configurations. Each
+/// list is sorted by name.
 #[derive(Debug, Clone)]
 pub struct NamespaceInputs {
     namespace: String,
@@ -58,7 +58,7 @@ pub struct NamespaceInputs {
     releases: Vec<Object>,
 }
 
-/// A site, and its own report.
+/// The per-site inputs of resolution: a `Site` resource and the status that the site reports.
 #[derive(Debug, Clone)]
 pub struct SiteFacts {
     /// The `Site` document.
@@ -69,13 +69,13 @@ pub struct SiteFacts {
     pub report: Option<Arc<Value>>,
     labels: BTreeMap<String, String>,
     claims: BTreeMap<String, String>,
-    /// Expired overrides by name, with the `expiresAt` that has passed, as the site reports them.
+    /// Overrides that the site reports as expired, by name, each with the expiry time that has passed.
     expired: BTreeMap<String, String>,
     taken_up: BTreeMap<String, u64>,
     stamp: [u64; 2],
 }
 
-/// The objects of one namespace, prepared for resolving many of its sites.
+/// A namespace's objects, indexed for resolving many of its sites.
 #[derive(Debug, Clone)]
 pub struct ManyInputs<'a> {
     moving_profiles: Vec<&'a Object>,
@@ -85,12 +85,12 @@ pub struct ManyInputs<'a> {
 }
 
 impl NamespaceInputs {
-    /// Collects the objects that concern the sites of a namespace.
+    /// Collects all objects that affect the sites of a namespace.
     pub fn collect(replica: &Replica, namespace: &str, pins: &mut Pins) -> Result<Self, StoreError> {
         Self::collect_all_in(&replica.latest(), namespace, pins)
     }
 
-    /// Does the same as [`Self::collect`] in a view, such as the last complete state.
+    /// Like [`Self::collect`], but in a view of the replica, such as the last complete state.
     pub fn collect_all_in(
         replica: &ReplicaView<'_>,
         namespace: &str,
@@ -99,11 +99,11 @@ impl NamespaceInputs {
         Self::read(replica, namespace, deciding(replica, namespace)?, pins, |_| true)
     }
 
-    /// Collects the objects that may matter to one site. The site resolves as it would with all objects.
+    /// Collects only the objects that may affect one site, which resolves exactly as it would with all of them.
     ///
-    /// Objects that do not select the site are dropped one by one, which keeps memory small with many
-    /// profiles. The first call reads every object. Later calls read those that may matter, and those that
-    /// changed since `relevant` was last used.
+    /// Objects that do not select the site are dropped as they are read, which bounds memory with many profiles. The
+    /// first call reads every object. Later calls read only the relevant ones and those changed since `relevant` was
+    /// last used.
     pub fn collect_for(
         replica: &Replica,
         site: &SiteFacts,
@@ -112,7 +112,7 @@ impl NamespaceInputs {
         Self::collect_in(&replica.latest(), site, relevant)
     }
 
-    /// Does the same as [`Self::collect_for`] in a view, such as the last complete state.
+    /// Like [`Self::collect_for`], but in a view of the replica, such as the last complete state.
     pub(crate) fn collect_in(
         replica: &ReplicaView<'_>,
         site: &SiteFacts,
@@ -120,7 +120,7 @@ impl NamespaceInputs {
     ) -> Result<Self, StoreError> {
         let namespace = site.document.namespace();
         let bare = site.bare();
-        // Every object may matter to a site whose labels or spec are invalid.
+        // If the site's labels or spec are invalid, any object may affect it.
         let subject = Subject::of(&bare);
         let matters = |reach: Reach<'_>| subject.as_ref().is_none_or(|subject| reach.includes(subject));
         let others = ForOthers::than(&bare, replica);
@@ -132,7 +132,7 @@ impl NamespaceInputs {
         Ok(collected)
     }
 
-    /// Reads the catalog, and those of the given profiles and overrides that matter.
+    /// Reads all apps and releases, and those of the given profiles and overrides that `matters` accepts.
     fn read(
         replica: &ReplicaView<'_>,
         namespace: &str,
@@ -179,8 +179,10 @@ impl NamespaceInputs {
         }
     }
 
-    /// Replaces or adds a resource, or removes it with `None`, for a what-if question. Only profiles,
-    /// overrides, apps and releases have an effect. A profile that pins a revision counts at that revision.
+    /// Adds or replaces a resource in these inputs, or removes it for `None`, to preview a change.
+    ///
+    /// Only profiles, overrides, apps and releases have an effect. A profile that pins a revision is resolved at that
+    /// revision.
     pub fn with(
         &mut self,
         replica: &Replica,
@@ -188,7 +190,7 @@ impl NamespaceInputs {
         mut resource: Option<Value>,
         pins: &mut Pins,
     ) -> Result<(), StoreError> {
-        // Rollouts go on through a change that leaves their base alone.
+        // Rollouts continue through a change that does not touch their base, so keep their status.
         if let (Some(resource), Some(moves)) =
             (resource.as_mut().filter(|new| new.is_object()), self.moves(document))
         {
@@ -216,35 +218,35 @@ impl NamespaceInputs {
         }
     }
 
-    /// Returns the spec of an object, at the revision that applies.
+    /// Returns an object's spec at its base revision, which is the pinned one if there is a pin.
     pub fn spec(&self, document: &Document) -> Option<&Value> {
         self.object(document).map(|object| &object.root["spec"])
     }
 
-    /// Returns each spec of an object that some site may run. Rollouts make several.
+    /// Returns every spec of an object that some site may run. There are several during a rollout.
     pub fn specs(&self, document: &Document) -> impl Iterator<Item = &Value> + use<'_> {
         self.object(document).into_iter().flat_map(Object::specs)
     }
 
-    /// Returns the moves of a profile or an app, if it has any.
+    /// Returns the rollout steps of a profile or app, if it has any.
     pub fn moves(&self, document: &Document) -> Option<&Moves> {
         Some(&self.object(document)?.moving.as_ref()?.moves)
     }
 
-    /// Returns the revision or version that a site runs in a slot, if the object has moves.
+    /// Returns the revision or version that a site runs in `slot`, or `None` if the object has no rollout steps.
     pub fn content_at(&self, document: &Document, slot: &str, site: &SiteFacts) -> Option<&str> {
         let moves = self.moves(document)?;
         Some(site.admitted(moves, slot).map_or(moves.base(slot), |found| &found.to))
     }
 
-    /// Returns kind, name and moves of each object that has moves.
+    /// Returns the kind, name and rollout steps of each profile or app that has any.
     pub fn moving(&self) -> impl Iterator<Item = (Kind, &str, &Moves)> {
         let profiles = self.profiles.iter().map(|profile| (Kind::Profile, profile));
         let all = profiles.chain(self.apps.iter().map(|app| (Kind::App, app)));
         all.filter_map(|(kind, object)| Some((kind, &*object.name, &object.moving.as_ref()?.moves)))
     }
 
-    /// Returns the profiles with these names as they are written, in that order.
+    /// Returns the named profiles in the given order, as stored and regardless of pins.
     pub fn profiles<'n>(&self, names: impl Iterator<Item = &'n str>) -> Vec<Arc<Value>> {
         let by_name: BTreeMap<&str, &Object> =
             self.profiles.iter().map(|object| (&*object.name, object)).collect();
@@ -280,13 +282,12 @@ impl NamespaceInputs {
         }
     }
 
-    /// Returns the inputs of a site without any object. They suffice to tell which objects may matter to the
-    /// site.
+    /// Returns a site's inputs without any objects, which is enough to evaluate selectors against it.
     pub fn bare<'a>(&'a self, site: &'a SiteFacts) -> Inputs<'a> {
         site.bare()
     }
 
-    /// Prepares the objects for resolving many sites, and reads each selector only once.
+    /// Indexes the objects for resolving many sites, parsing each selector only once.
     pub fn of_many(&self) -> ManyInputs<'_> {
         let [apps, releases] =
             [&self.apps, &self.releases].map(|objects| objects.iter().map(Object::input).collect());
@@ -317,8 +318,8 @@ impl NamespaceInputs {
         specs.any(|spec| has_any(&spec["enforced"]) || has_any(&spec["closed"]))
     }
 
-    /// Returns a hash over everything that the resolution of a site depends on. Within one replica, equal
-    /// stamps mean equal resolutions.
+    /// Returns a hash of the versions of everything that a site's resolution depends on. Within one replica, equal
+    /// hashes imply equal resolutions.
     pub fn stamp(&self, site: &SiteFacts) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         let own = self.site_overrides.get(site.document.name()).map_or(&[][..], Vec::as_slice);
@@ -332,7 +333,7 @@ impl NamespaceInputs {
         *hasher.finalize().as_bytes()
     }
 
-    /// Records when a local override was last written, or forgets it if the override is gone.
+    /// Records when a site's local override was last written, or removes the entry if the override is gone.
     fn note_local(&mut self, document: &Document, state: Option<&DocumentState>) {
         let last = state.and_then(|state| state.origin(&state.last()?.id));
         let written_ms = Arc::make_mut(&mut self.local_written_ms);
@@ -362,8 +363,8 @@ impl NamespaceInputs {
 }
 
 impl<'a> ManyInputs<'a> {
-    /// Returns the inputs of one site, without the objects that cannot matter to it. The site resolves as
-    /// with all.
+    /// Returns one site's inputs, omitting objects that cannot affect it. The site resolves exactly as with all
+    /// objects.
     pub fn inputs<'s>(&self, site: &'s SiteFacts) -> Inputs<'s>
     where
         'a: 's,
@@ -384,30 +385,31 @@ impl SiteFacts {
         Self::collect_in(&replica.latest(), site)
     }
 
-    /// Does the same as [`Self::collect`] in a view. The report is the site's own, so it is always the latest.
+    /// Like [`Self::collect`], but in a view of the replica. The site's report is always read from the latest state,
+    /// because the site writes it itself.
     pub fn collect_in(replica: &ReplicaView<'_>, site: &Document) -> Result<Option<Self>, StoreError> {
         replica.get(site)?.map(|view| Self::of(replica.replica(), view)).transpose()
     }
 
-    /// Reads the report of the site in this view.
+    /// Builds the facts for a `Site` view, reading the site's status from the replica.
     pub fn of(replica: &Replica, site: View) -> Result<Self, StoreError> {
         let report = match Document::new(Kind::SiteStatus, site.document.namespace(), site.document.name()) {
             Ok(document) => replica.get(&document)?,
-            // Every name of a site is also a valid name of its status.
+            // Unreachable: every valid site name is also a valid `SiteStatus` name.
             Err(_) => None,
         };
         let stamp = [site.version, report.as_ref().map_or(0, |report| report.version)];
         Ok(Self::new(site.document, site.resource, report.map(|report| report.resource), stamp))
     }
 
-    /// Returns whether a site resolves with these facts as with those, whatever the objects are.
+    /// Returns whether `self` and `other` produce the same resolution for any set of objects.
     pub fn resolves_like(&self, other: &Self) -> bool {
         self.resource == other.resource
             && (&self.claims, &self.expired, &self.taken_up)
                 == (&other.claims, &other.expired, &other.taken_up)
     }
 
-    /// Replaces the `Site` resource, for a what-if question.
+    /// Replaces the `Site` resource, to preview a change.
     pub fn with(self, resource: Value) -> Self {
         Self::new(self.document, Arc::new(resource), self.report, [u64::MAX; 2])
     }
@@ -431,17 +433,17 @@ impl SiteFacts {
         }
     }
 
-    /// Returns the properties that selectors use.
+    /// Returns the site properties against which selectors are matched.
     pub fn subject(&self) -> Subject<'_> {
         Subject::new(self.input(), &self.claims)
     }
 
-    /// Returns the moves that the site took up: see [`TAKEN_UP`].
+    /// Returns the rollout steps whose targets the site has activated; see [`TAKEN_UP`].
     pub fn taken_up(&self) -> &BTreeMap<String, u64> {
         &self.taken_up
     }
 
-    /// Returns the move whose target the site runs in a slot.
+    /// Returns the rollout step whose target the site runs in `slot`, if any.
     pub fn admitted<'m>(&self, moves: &'m Moves, slot: &str) -> Option<&'m Move> {
         moves.admitting(slot, &self.subject(), &self.taken_up)
     }
@@ -462,13 +464,13 @@ impl SiteFacts {
         SiteInput { namespace: document.namespace(), name: document.name(), labels, spec: &resource["spec"] }
     }
 
-    /// Returns the passed `expiresAt` of an override, as the site reports it.
+    /// Returns the expiry time that the site reports as passed for the override `name`.
     pub fn passed(&self, name: &str) -> Option<&str> {
         self.expired.get(name).map(String::as_str)
     }
 
-    /// Returns whether the site reports an override as over. The report counts only for the current end, so
-    /// an extension wins.
+    /// Returns whether the site reports an override as expired. The report must match the current expiry time, so an
+    /// extension wins.
     fn says_is_over(&self, object: &ObjectInput<'_>, local_written_ms: &BTreeMap<String, u64>) -> bool {
         let Some(end) = self.passed(object.name) else { return false };
         if object.spec["expiresAt"].as_str() == Some(end) {
@@ -481,23 +483,23 @@ impl SiteFacts {
     }
 }
 
-/// Returns whether a document has the name under which a rollout archives a revision.
+/// Returns whether a document's name has the form that rollouts use for an archived profile revision.
 pub fn is_archive_name(document: &Document) -> bool {
     archive::origin(document).is_some()
 }
 
-/// Returns the place of a document among objects, or the place at which it would stand.
+/// Binary-searches `objects` for a document's name, returning its index or the insertion point.
 fn place_of(objects: &[Object], document: &Document) -> Result<usize, usize> {
     debug_assert!(objects.is_sorted_by_key(|object| &object.name));
     objects.binary_search_by(|object| (*object.name).cmp(document.name()))
 }
 
-/// Returns the profiles and overrides of a namespace, by kind and name.
+/// Lists a namespace's profiles and overrides, sorted by kind and name.
 fn deciding(replica: &ReplicaView<'_>, namespace: &str) -> Result<Vec<Document>, StoreError> {
     Ok([replica.names(Kind::Profile, namespace)?, replica.names(Kind::Override, namespace)?].concat())
 }
 
-/// Reads a map of texts, and leaves out other values, as selectors do.
+/// Reads a JSON object as a map of strings, skipping other values as selectors do.
 fn text_map(value: Option<&Value>) -> BTreeMap<String, String> {
     let entries = value.and_then(Value::as_object).into_iter().flatten();
     entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()

@@ -1,15 +1,15 @@
-//! Expiry of overrides, recorded as an event.
+//! Expiry of overrides, recorded as events.
 //!
-//! All nodes must compute equal desired configurations, so resolution reads no clock. Instead, a node records
-//! that an `expiresAt` has passed. A hub records it in the override, as `spec.expired`. A site records it in
-//! its status, as `status.expired`, because it may have no hub to talk to. Both name the `expiresAt` that
-//! passed. So an extension always wins, even one that the recording node has not received yet.
+//! All nodes must compute the same desired configuration, so resolution cannot read a clock. Instead, a node records
+//! that an `expiresAt` has passed: a hub in the override's `spec.expired`, and a site, which may be disconnected, in
+//! its own `status.expired`. Both records contain the `expiresAt` that passed, so an extension always wins, even one
+//! that the recording node has not received yet.
 //!
-//! A local override also ends when it reaches the maximum age that its site sets in `localOverride.maxTTL`.
-//! The site then names that end.
+//! A local override also expires at the maximum age that its site sets in `localOverride.maxTTL`, in which case the
+//! site records that time.
 //!
-//! For an override of many sites, one record of a hub replaces one record per site. So a site waits a moment
-//! longer than a hub needs.
+//! For an override with a selector, one write by a hub saves one write per site, so sites wait slightly longer than a
+//! hub needs.
 
 use std::collections::BTreeMap;
 
@@ -20,19 +20,20 @@ use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
 use driftless_identity::principal::Place;
 use serde_json::Value;
 
-/// Time that a site gives hubs to record the end of an override of many sites. Hubs do so within 6 seconds.
+/// Time that a site waits for a hub to record the expiry of an override with a selector, in milliseconds. Hubs do so
+/// within 6 seconds.
 const HUBS_FIRST_MS: u64 = 7_000;
 
-/// The ends of overrides.
+/// The pending expiry times of a set of overrides.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Expiries {
-    /// Ends that no hub has recorded yet, by override: the time, and its text.
+    /// Expiry times that no hub has recorded yet, by override, in Unix milliseconds and as text.
     open: BTreeMap<Document, (u64, String)>,
 }
 
 impl Expiries {
-    /// Collects the ends of overrides, of one namespace or all, and of one site's own or all. Costs a read of
-    /// each override.
+    /// Collects the expiry times of overrides, optionally limited to one namespace and to one site's own. Reads each
+    /// override.
     pub fn collect(
         replica: &Replica,
         namespace: Option<&str>,
@@ -53,8 +54,8 @@ impl Expiries {
         Ok(expiries)
     }
 
-    /// Collects the ends that a site has to record. They are those of its own overrides, and of `relevant`
-    /// ones with a selector.
+    /// Collects the expiry times that a site must record: those of its own overrides, and of the `relevant` overrides
+    /// with a selector.
     pub fn of_site<'d>(
         replica: &Replica,
         place: &Place,
@@ -63,7 +64,7 @@ impl Expiries {
         Self::of_site_in(&replica.latest(), place, relevant)
     }
 
-    /// Does the same as [`Self::of_site`] in a view of the replica.
+    /// Like [`Self::of_site`], but in a view of the replica.
     pub fn of_site_in<'d>(
         replica: &ReplicaView<'_>,
         place: &Place,
@@ -102,7 +103,7 @@ impl Expiries {
         Ok(())
     }
 
-    /// Returns the overrides that have ended, each with the text of its end.
+    /// Returns the overrides that have expired by `now_ms`, each with its expiry time as text.
     pub fn passed(&self, now_ms: u64) -> impl Iterator<Item = (&Document, &str)> {
         self.open
             .iter()
@@ -115,17 +116,17 @@ impl Expiries {
         self.open.remove(document);
     }
 
-    /// Returns the time of the next end after `now_ms`.
+    /// Returns the next expiry time after `now_ms`, in Unix milliseconds.
     pub fn next_ms(&self, now_ms: u64) -> Option<u64> {
         self.open.values().map(|(at_ms, _)| *at_ms).filter(|at_ms| *at_ms > now_ms).min()
     }
 }
 
-/// Returns the end of an override, as a time and as the text that records it.
+/// Returns an override's expiry time, in Unix milliseconds and as the text with which it is recorded.
 ///
-/// The end is the `expiresAt`. A local override, written at `written_ms`, ends earlier if its site's maximum
-/// age comes first. An invalid `expiresAt` never passes. The API refuses such a text, but other writers may
-/// have sent it.
+/// This is its `expiresAt` or, for a local override written at `written_ms`, the end of its site's maximum age if that
+/// is earlier. An invalid `expiresAt` never expires; the API rejects such values, but other writers may have stored
+/// one.
 pub(crate) fn end_of(spec: &Value, written_ms: Option<u64>, site: &Value) -> Option<(u64, String)> {
     let expires_at =
         spec["expiresAt"].as_str().and_then(|text| Some((parse_rfc3339(text)?, text.to_owned())));

@@ -1,12 +1,10 @@
-//! Behaviour of a node whose own key was revoked.
+//! Behaviour of a node whose own key has been revoked.
 //!
-//! Other nodes ignore everything that it writes. A hub then takes no changes and ends its sessions, so that
-//! its sites connect to another hub. An edge keeps working for its site, and reports in its status that it is
-//! alone.
+//! Other nodes ignore everything that it writes. A revoked hub rejects writes and closes its sessions, so that its
+//! sites connect to another hub. A revoked edge keeps serving its site, and reports in its status that it is isolated.
 //!
-//! The node learns of the revocation from the fleet's documents, or from a peer that refuses a session. Such
-//! a peer shows the revocation: see `daemon::links::revocation_notice`. The fleet's authority signed it, so
-//! no peer can forge it.
+//! The node learns of the revocation from the fleet's documents, or from a peer that rejects a session and presents the
+//! revocation (see `daemon::links::revocation_notice`). It is signed by the fleet authority, so a peer cannot forge it.
 
 use driftless_core::authority::{Enrolment, proves_revocation};
 use driftless_core::event::record::Record;
@@ -14,11 +12,11 @@ use driftless_core::store::StoreError;
 
 use crate::held::Held;
 
-/// Prefix of the node's own records of revocations. The key follows, so a record does not concern a node's
-/// new key.
+/// Prefix of the local record of this node's revocation. The revoked key is appended, so the record does not apply
+/// after a key rotation.
 const PREFIX: &str = "revoked/";
 
-/// Stores the revocation that a peer showed. Returns false if it does not revoke this node's key.
+/// Verifies and stores a revocation that a peer presented. Returns false if it does not revoke this node's key.
 pub fn note(held: &mut Held, records: &[Vec<u8>]) -> Result<bool, StoreError> {
     let key = held.author();
     if !proves_revocation(held.fleet(), &key, records) {
@@ -29,8 +27,7 @@ pub fn note(held: &mut Held, records: &[Vec<u8>]) -> Result<bool, StoreError> {
     Ok(true)
 }
 
-/// Returns why a hub takes no changes and has no sessions, if its key was revoked. Costs one read of the
-/// store.
+/// Returns an explanation if this node is a revoked hub, which rejects writes and sessions. Costs one store read.
 pub fn refuses(held: &Held) -> Result<Option<String>, StoreError> {
     if is_hub(held) { why(held) } else { Ok(None) }
 }
@@ -39,7 +36,7 @@ fn is_hub(held: &Held) -> bool {
     held.authority().enrolments(&held.author()).any(|enrolment| matches!(enrolment, Enrolment::Hub { .. }))
 }
 
-/// Returns a text that the node's key was revoked, with the next steps. Costs one read of the store.
+/// Returns a message with next steps if this node's key has been revoked. Costs one store read.
 pub fn why(held: &Held) -> Result<Option<String>, StoreError> {
     let key = held.author();
     let shown = held.local(&format!("{PREFIX}{key}"))?;
@@ -55,7 +52,7 @@ pub fn why(held: &Held) -> Result<Option<String>, StoreError> {
     )))
 }
 
-/// Returns the author and the reason of the revocation, as its event states them.
+/// Formats the author, time and reason from an encoded revocation event.
 fn said(held: &Held, bytes: &[u8]) -> Option<String> {
     let Record::Group(group) = Record::decode(held.fleet(), bytes).ok()? else { return None };
     let header = group.events().next()?.header().clone();

@@ -1,17 +1,17 @@
-//! Rollouts: a hub moves a profile or a channel to another content, wave by wave.
+//! Rollouts: a hub moves the sites of a profile or app channel to a new revision or version, in waves.
 //!
-//! [`driftless_core::resolve::moves`] decides what each site runs. This module decides what hubs write. It reads
-//! no clock and opens no socket, so the simulation runs the code of a hub.
+//! [`driftless_core::resolve::moves`] decides what each site runs, and this module decides what hubs write. It reads no
+//! clock and opens no socket, so the simulation can run the same code as a hub.
 //!
 //! | module | owns |
 //! | --- | --- |
-//! | `programme` | the spec of a `Rollout` |
-//! | `sites` | what a site's report means for a rollout |
-//! | `coordinator` | when a rollout waits, goes on, stops or finishes |
-//! | `step` | which sites go next, within the disruption budgets |
-//! | `record` | the `Rollout` and its subject in a replica, and all writes to them |
-//! | `client_writes` | what clients may change meanwhile |
-//! | `admission` | what an edge records |
+//! | `spec` | parsing the spec of a `Rollout` |
+//! | `sites` | interpreting a site's report as rollout progress |
+//! | `coordinator` | deciding whether a rollout waits, advances, stops or finishes |
+//! | `step` | choosing the next sites, within the disruption budgets |
+//! | `record` | reading and writing a `Rollout` and its subject in a replica |
+//! | `client_writes` | validating client writes during a rollout |
+//! | `admission` | what an edge records about the targets that it activates |
 
 mod admission;
 mod client_writes;
@@ -32,7 +32,7 @@ pub use sites::{Progress, Site};
 
 /// Flag in a `HubStatus` by which release 0.2.0 recognises the capability `rollouts`.
 pub const KNOWN: &str = "rollouts";
-/// Most moves of one rollout, with the finish. Each is an event at every edge.
+/// Maximum number of steps in one rollout, including the finish. Each step is an event replicated to every edge.
 pub const MOVES_MAX: u32 = 32;
 
 #[cfg(test)]

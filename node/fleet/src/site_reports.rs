@@ -1,16 +1,17 @@
-//! Reports of a site's nodes, in the one `SiteStatus` that they share.
+//! Parses the reports of a site's nodes from the single `SiteStatus` that they share.
 //!
-//! The first node of a site writes to the fields of `status` itself, and `status.node` names it. Each further
-//! node writes to these fields under `status.nodes.<its name>`. So no node overwrites another's report, and a
-//! site with one node has no duplicates.
+//! The site's first node writes directly to the fields of `status`, and `status.node` names it. Each further node
+//! writes the same fields under `status.nodes.<name>`. No node overwrites another's report, and a single-node site
+//! stores no duplicates.
 //!
-//! Nodes of earlier versions always write to `status` itself. The others then leave these fields to them.
+//! Nodes running earlier releases always write directly to `status`, and the other nodes then leave those fields to
+//! them.
 
 pub mod cluster;
 
 use serde_json::Value;
 
-/// Fields in which a node reports its configuration.
+/// The status fields that make up one node's report.
 pub const FIELDS: [&str; 6] = ["active", "desired", "hook", "conditions", CONTENT, CLUSTER];
 /// Field with the state and the size of the content that a node needs. It is absent if the node needs none.
 pub const CONTENT: &str = "content";
@@ -24,20 +25,21 @@ pub const CLUSTER: &str = "cluster";
 /// remove the announcement.
 pub const RESOLVER: &str = "resolver";
 
-/// Condition that tells whether the application works. Each node that knows rollouts reports it.
+/// Condition that reports whether the application is healthy. Every node that supports rollouts sets it.
 pub const HEALTHY: &str = "Healthy";
-/// Condition that tells whether a node found drift.
+/// Condition that reports whether a node is free of drift.
 pub const COMPLIANT: &str = "Compliant";
-/// Condition of a node that holds part of a backlog, and runs the last complete state meanwhile.
+/// Condition of a node that has received only part of a backlog, and meanwhile runs the last complete state.
 pub const CATCHING_UP: &str = "CatchingUp";
-/// Reason of a node that waits for its maintenance window.
+/// Condition reason of a node that is waiting for its maintenance window.
 pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
-/// Reason of a node that waits for the content of a release.
+/// Condition reason of a node that is waiting for a release's content.
 pub const PREFETCHING: &str = "Prefetching";
-/// Field of the status that all nodes share: the moves that the site took up, by id, numbered in that order.
+/// Status field, shared by a site's nodes, that maps the id of each rollout step that the site has activated to its
+/// activation order.
 pub const TAKEN_UP: &str = "takenUp";
 
-/// The report of one node.
+/// One node's report within a `SiteStatus`.
 #[derive(Debug, Clone, Copy)]
 pub struct Report<'a> {
     /// Name of the node; empty if the status does not name it.
@@ -51,7 +53,7 @@ pub fn reports(status: &Value) -> impl Iterator<Item = Report<'_>> + Clone {
     let first = FIELDS.iter().any(|field| status.get(field).is_some());
     let first = first.then_some(Report { node: speaker, said: status });
     let others = status["nodes"].as_object().into_iter().flatten();
-    // A node of an earlier version writes to `status`, and leaves its old report under its name.
+    // After a downgrade, a node writes directly to `status` and leaves a stale report under its name, so skip that.
     let others = others.filter(move |(node, _)| *node != speaker);
     first.into_iter().chain(others.map(|(node, said)| Report { node, said }))
 }
@@ -73,16 +75,15 @@ impl<'a> Report<'a> {
         self.said.pointer("/active/configHash")?.as_str().filter(|hash| !hash.is_empty())
     }
 
-    /// Returns whether the application has the active configuration, according to the last `--on-change`
-    /// command.
+    /// Returns whether the last `--on-change` command delivered the active configuration to the application.
     ///
-    /// A command that failed may have given the application another configuration, or a part of one.
+    /// After a failed command, the application may have a different or partial configuration.
     pub fn is_taken_up(&self) -> bool {
         let hook = &self.said["hook"];
         hook.is_null() || (hook["exitCode"] == 0 && hook["configHash"].as_str() == self.active_hash())
     }
 
-    /// Returns whether the node's cluster lacks a part of what it should run.
+    /// Returns whether the node's cluster has not fully applied its desired state.
     pub fn waits_for_cluster(&self) -> bool {
         self.said[CLUSTER]["isApplied"] == false
     }

@@ -1,4 +1,4 @@
-//! Hooks, Jobs, and charts with a real helm.
+//! Tests of hooks, Jobs, and rendering charts with a real helm binary.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ fn hook(name: &str, events: &str, weight: i64, policy: &str) -> Value {
     object("batch/v1", "Job", name, json!({"metadata": {"annotations": annotations}}))
 }
 
-/// Ends the one Job that runs, and returns its name.
+/// Completes the only running Job with `outcome`, and returns its name.
 async fn end_job(site: &Site, outcome: &str) -> Option<String> {
     let runs = |name: &String| name.starts_with("Job/") && site.server.get(name)["status"].is_null();
     let running: Vec<String> = site.objects().into_iter().filter(runs).collect();
@@ -113,7 +113,7 @@ async fn a_job_that_its_controller_removes_after_success_does_not_run_again() {
     assert_eq!(site.objects(), names(["Namespace/pos"]));
 }
 
-/// Helm is another process, so this test runs by the real clock.
+/// Uses the real clock, because helm runs as a separate process.
 #[tokio::test]
 async fn a_chart_gets_its_values_and_keeps_its_generated_password() {
     if let Err(error) = Command::new("helm").arg("version").output() {

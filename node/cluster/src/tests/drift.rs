@@ -1,4 +1,4 @@
-//! Other managers, and the modes of drift.
+//! Tests of drift caused by other field managers, in each drift mode.
 
 use driftless_fleet::drift::MODES;
 
@@ -23,7 +23,7 @@ fn patch(site: &mut Site, mode: Option<&str>, objects: Value) {
 async fn after_a_conflict_the_rest_is_applied_and_a_new_value_takes_the_field_back() {
     let (mut site, process) = site_in_mode(Some("Inform")).await;
     site.server.edit(SETTINGS, "rival", &json!({"data": {"value": "theirs"}}));
-    // The mark on the object tells a new process which values are new.
+    // The hashes on the object let a restarted reconciler see which values are new.
     drop(process);
     patch(&mut site, Some("Inform"), json!({SETTINGS: {"data": {"other": "changed"}}}));
     let process = site.start().await;
@@ -51,7 +51,7 @@ async fn enforce_stops_against_a_rival_that_keeps_writing_until_the_goal_changes
         report.is_fighting && report.restored.len() == 5 && report.drift[0].manager == "rival",
         "{report:?}"
     );
-    // The fight is about one object.
+    // The limit on restorations is per object.
     site.server.state().remove(TILL);
     pass(1).await;
     assert!(site.has(TILL));

@@ -1,4 +1,4 @@
-//! Servers that are away, lost data, crashes, and several nodes.
+//! Tests of API server outages, data loss, crashes and multiple nodes.
 
 use super::*;
 use crate::kubernetes::Lost;
@@ -87,7 +87,7 @@ async fn after_a_crash_at_any_write_the_next_goal_is_reached_without_leftovers()
     }
 }
 
-/// Returns the site's goal at a node that holds so many events of the profiles.
+/// Returns the site's desired cluster state as seen by a node that has `events` profile events.
 fn knowing(site: &Site, node: &str, events: u64) -> Option<Arc<Goal>> {
     let mut goal = site.goal(node)?;
     goal.known.0.insert("profiles/acme".into(), [("hub".to_owned(), events)].into());
@@ -149,7 +149,7 @@ async fn one_node_applies_and_another_takes_over_when_it_ends_or_stays_behind() 
     assert_eq!(a.state(), State::Standby);
     pass(20).await;
     assert_eq!(a.state(), State::Active);
-    // A copy of a machine has its name.
+    // A cloned machine has the same node name.
     copy.goals.send_replace(knowing(&site, "a", 2));
     pass(100).await;
     assert_eq!((a.state(), copy.state()), (State::Standby, State::Active));

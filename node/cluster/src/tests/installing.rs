@@ -1,4 +1,4 @@
-//! Installs, changes, order and pruning.
+//! Tests of installing, updating, ordering and pruning apps.
 
 use Readiness::{Failed, Progressing};
 use driftless_fleet::desired::goal::{ADOPT, DELETE_CLAIMS, RECREATE};
@@ -63,7 +63,7 @@ async fn an_app_waits_until_those_that_it_needs_are_ready_and_leaves_before_them
     assert!(!site.has("Deployment/pos/till"));
     site.run(&process, "till=1 db=2").await;
     process.is_ready("till");
-    // An app that runs does not fail with the one that it needs.
+    // A running app does not fail when its dependency does.
     site.run(&process, "till=1 db=1").await;
     process.is_ready("till");
     site.run(&process, "").await;

@@ -1,6 +1,7 @@
-//! Readiness beside Flux's kstatus, on random objects.
+//! Differential test of readiness against Flux's kstatus, on random objects.
 //!
-//! `kstatus.txt` has its verdicts. With `DRIFTLESS_RECORD`, the test asks `tests/judged/kstatus` again, which needs Go.
+//! `kstatus.txt` has kstatus's recorded results. With `DRIFTLESS_RECORD` set, the test regenerates it by running
+//! `tests/judged/kstatus`, which needs Go.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -52,7 +53,7 @@ fn an_object_is_ready_or_failed_when_kstatus_says_so() {
     assert_eq!(seen.len(), 3 * KINDS.len(), "each kind has had each verdict");
 }
 
-/// Returns an object that is ready but for a few fields.
+/// Generates an object that is ready except for a few randomised fields.
 fn any(random: &mut Random, (api_version, kind): (&str, &str)) -> Value {
     let mut mostly = |usual: Value, others: Value| {
         if random.chance(880) { usual } else { random.pick(others.as_array().unwrap()).unwrap().clone() }
@@ -94,7 +95,7 @@ fn any(random: &mut Random, (api_version, kind): (&str, &str)) -> Value {
         "type": mostly(json!("LoadBalancer"), json!(["ClusterIP"])),
         "clusterIP": mostly(json!("10.0.0.1"), json!([null])),
     });
-    // A merge patch leaves the nulls out.
+    // Apply as a merge patch, which drops the nulls.
     let mut found = json!({});
     driftless_core::replica::merge_patch(
         &mut found,

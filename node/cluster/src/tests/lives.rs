@@ -1,4 +1,5 @@
-//! Random lives of a site: profiles, broken resolutions, missing content, other people, outages and crashes.
+//! Model-based random test of a site, with profile changes, failed resolutions, missing content, other writers, outages
+//! and crashes.
 
 use driftless_core::testing::random::{Random, seeds};
 use driftless_fleet::desired::goal::{ADOPT, DELETE_CLAIMS, RECREATE};
@@ -10,7 +11,7 @@ use crate::kubernetes::Lost;
 const APPS: [&str; 3] = ["a", "b", "c"];
 const VERSIONS: u64 = 3;
 
-/// What the test knows of a site, apart from the applier.
+/// The test's own model of a site, independent of the reconciler.
 struct Life {
     site: Site,
     random: Random,
@@ -123,7 +124,7 @@ impl Life {
             }
             8 => drop(server.state().remove(&some)),
             9 => {
-                // A person makes an object, and gives it the labels and annotations of another one.
+                // A user creates an object with labels and annotations copied from another.
                 let copied = &server.get(&some)["metadata"];
                 let mut object = random.pick(&pool()).unwrap().clone();
                 object["metadata"]["namespace"] =
@@ -154,7 +155,7 @@ impl Life {
             }
             _ => {}
         }
-        // An edge keeps its goal while the site does not resolve, or has no profile.
+        // An edge keeps its last desired cluster state while the site fails to resolve or has no profile.
         self.goal = self.site.goal("a").map(Arc::new).or(self.goal.take());
     }
 
@@ -162,7 +163,8 @@ impl Life {
         self.named.iter().flat_map(|release| self.releases[release].1.clone()).collect()
     }
 
-    /// Returns whether the process can know the objects of a release. It remembers content that the edge has lost.
+    /// Returns whether the reconciler can know a release's objects. It caches renderings even if the edge has lost the
+    /// content.
     fn has_been_read(&self, release: &str, process: &Process) -> bool {
         let app = process.report().status.apps.remove(&release[..1]);
         !self.late.contains_key(&self.releases[release].0)
@@ -195,7 +197,7 @@ impl Life {
     }
 }
 
-/// Returns the objects that apps and people choose from.
+/// Returns the pool of objects from which apps and simulated users choose.
 fn pool() -> Vec<Value> {
     let mut elsewhere = settings("far", "1");
     elsewhere["metadata"]["namespace"] = json!("other");

@@ -1,4 +1,4 @@
-//! A resolved patch beside a model, which applies each layer to the manifest in turn.
+//! Compares a resolved patch with a model that applies each layer to the manifest in turn.
 
 use driftless_core::resolve::{Inputs, ObjectInput, SiteInput, resolve_with_cluster};
 use driftless_core::testing::random::{Random, seeds};
@@ -36,7 +36,7 @@ fn the_merged_patch_does_what_its_layers_do_in_turn() {
         let mut patched = manifest.clone();
         fields::patch(&mut patched, &cluster.objects[KEY]);
         assert_eq!(sorted(&patched), sorted(&expected), "seed {seed}: {manifest} {layers:?}");
-        // The fields that a mark calls new are those that differ.
+        // The fields that the applied hashes report as new are exactly those that differ.
         let new = Mark::of(&manifest, "", "").new_fields(&patched, "");
         let differing = fields::differences(&patched, &manifest);
         assert!(
@@ -103,7 +103,7 @@ fn apply(base: &mut Value, layer: &Value) {
     }
 }
 
-/// Sorts the lists. An element that one layer removes and another brings back may come at another place.
+/// Sorts all lists, because an element that one layer removes and another restores may change position.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(map) => map.iter().map(|(key, value)| (key.clone(), sorted(value))).collect(),

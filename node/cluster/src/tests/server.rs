@@ -1,6 +1,7 @@
-//! A model of an API server with its controllers, in memory and in the time of the test.
+//! A fake Kubernetes API server with controllers, in memory and in virtual time.
 //!
-//! It shares no code with the applier. The tests in `tests/suite/clusters` run the same applier against a real one.
+//! It shares no code with the reconciler. The tests in `tests/suite/clusters` run the same reconciler against a real
+//! server.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,7 +30,7 @@ const KINDS: [(&str, &str, bool); 12] = [
     ("apiextensions.k8s.io", "CustomResourceDefinition", false),
 ];
 
-/// The server. Its objects have the names `KIND/NAMESPACE/NAME` or `KIND/NAME`.
+/// The fake API server. Objects are named `KIND/NAMESPACE/NAME` or `KIND/NAME`.
 #[derive(Default)]
 pub(super) struct Server {
     state: Mutex<State>,
@@ -39,12 +40,12 @@ pub(super) struct Server {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) objects: BTreeMap<String, Stored>,
-    /// The state before and after each change. A version is a place in this list.
+    /// The object before and after each change. A resource version is an index into this list.
     log: Vec<(Option<Value>, Option<Value>)>,
     pub(super) away: Option<Lost>,
     /// Each request of the applier, as verb and name.
     pub(super) requests: Vec<(Verb, String)>,
-    /// What the applier has deleted, also by deleting what held it, and whether it had made that.
+    /// Objects that the reconciler deleted, directly or by cascade, each with whether it had created them.
     pub(super) deleted: Vec<(String, bool)>,
 }
 
@@ -55,14 +56,14 @@ pub(super) struct Stored {
     pub(super) is_made_by_applier: bool,
 }
 
-/// The connection of one process, which dies with a write.
+/// One reconciler's connection to the fake server, which can be made to fail after a number of writes.
 pub(super) struct Connection {
     pub(super) server: Arc<Server>,
-    /// The writes that still reach the server. The last one gets no answer.
+    /// Number of further writes that reach the server. The last one takes effect but gets no response.
     pub(super) writes_left: watch::Sender<usize>,
 }
 
-/// The objects that a path names.
+/// The objects that a request path addresses.
 struct Target {
     kind: String,
     namespace: String,
@@ -102,7 +103,7 @@ impl Server {
 }
 
 impl State {
-    /// Deletes an object, and those that it holds.
+    /// Deletes an object and, by cascade, those that it contains.
     pub(super) fn remove(&mut self, name: &str) -> Vec<(String, bool)> {
         let Some(stored) = self.objects.remove(name) else { return vec![] };
         let object = &stored.object;
@@ -120,7 +121,7 @@ impl State {
             .collect();
         let mut deleted = vec![(name.to_owned(), stored.is_made_by_applier)];
         held.iter().for_each(|name| deleted.extend(self.remove(name)));
-        // What a controller makes for an object goes with it.
+        // Also delete the objects that a controller created for it.
         if let Some(rest) = name
             .strip_prefix("Service/")
             .map(|rest| format!("Endpoint/{rest}"))
@@ -330,9 +331,10 @@ fn next_event(state: &State, target: &Target, seen: &mut usize) -> Result<Option
     Ok(None)
 }
 
-/// Does at once what defaults and controllers do. Returns an object that a controller makes for this one.
+/// Applies defaults and controller behaviour immediately. Returns the object that a controller would create for this
+/// one, if any.
 ///
-/// Images below `missing/` cannot be pulled. A Job runs until a test gives it a status.
+/// Images under `missing/` cannot be pulled. A Job runs until a test sets its status.
 fn control(object: &mut Value) -> Option<Value> {
     let is_true = |kind: &str, reason: &str| json!({"type": kind, "status": "True", "reason": reason});
     let template = object["spec"]["template"].clone();

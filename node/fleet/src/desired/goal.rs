@@ -1,4 +1,4 @@
-//! The goal of a site's cluster: all that `driftless cluster` needs to know, beside the content of releases.
+//! The desired state of a site's cluster: everything that `driftless cluster` needs except the content of releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,17 +21,17 @@ use super::Background;
 use crate::drift::MODES;
 use crate::window::setting;
 
-/// Annotation of a profile: the apps and objects that may take over what exists already.
+/// Profile annotation that lists the apps and objects allowed to adopt existing Kubernetes objects.
 pub const ADOPT: &str = "driftless.dev/adopt";
-/// Annotation of a profile: the apps and objects that may be deleted and made again for an immutable field.
+/// Profile annotation that lists the apps and objects that may be deleted and recreated to change an immutable field.
 pub const RECREATE: &str = "driftless.dev/recreate";
-/// Annotation of a profile: the apps and objects whose volume claims pruning deletes.
+/// Profile annotation that lists the apps and objects whose volume claims may be deleted by pruning.
 pub const DELETE_CLAIMS: &str = "driftless.dev/delete-claims";
 
-/// What a site's cluster should run.
+/// The desired state of a site's Kubernetes cluster.
 ///
-/// Its JSON has `configHash`, `profiles` and the versions of `apps` where a configuration has them. So holds, windows
-/// and rollouts treat both alike.
+/// Its JSON has `configHash`, `profiles` and the versions of `apps` at the same paths as a site configuration, so
+/// holds, maintenance windows and rollouts handle both alike.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Goal {
@@ -42,64 +42,67 @@ pub struct Goal {
     pub namespace: String,
     /// The site.
     pub site: String,
-    /// The node whose edge made the goal.
+    /// Name of the edge node that computed this state.
     pub node: String,
     /// The apps by name.
     pub apps: BTreeMap<String, App>,
-    /// The apps as the cluster last applied them. They stand in for releases that cannot be rendered.
+    /// The apps as last applied to the cluster, used as a fallback for releases that cannot be rendered.
     pub before: BTreeMap<String, App>,
-    /// Patches and objects by key, as resolution gives them.
+    /// Resolved patches and standalone objects, by object key.
     pub objects: Map<String, Value>,
-    /// The kinds that profiles close.
+    /// Kinds that profiles have closed, so that overrides cannot add or change objects of them.
     pub closed: BTreeSet<String>,
     /// Name and revision of each profile.
     pub profiles: Vec<Value>,
-    /// The annotations of profiles that concern the cluster, highest profile first. They wait for no window.
+    /// The cluster-related annotations of the profiles, highest priority first. They take effect regardless of
+    /// maintenance windows.
     pub rules: Vec<Arc<Value>>,
-    /// How far the node knew the fleet.
+    /// The node's replication progress when it computed this state, used to detect stale nodes.
     pub known: Knowledge,
-    /// Whether the site's window is closed. A new node has a goal then too, and must not displace another node.
+    /// Whether the site's maintenance window is closed. A new node computes a desired state even then, but must not
+    /// displace another node.
     pub is_outside_window: bool,
 }
 
-/// One app of a goal.
+/// The desired state of one app in a site's cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct App {
     /// The version of its release.
     pub version: String,
-    /// The namespace for its objects that name none.
+    /// Default Kubernetes namespace for the app's objects.
     pub namespace: String,
-    /// The apps that have to be ready before it changes.
+    /// Apps that must be ready before this one is changed.
     pub needs: BTreeSet<String>,
-    /// The values for its chart.
+    /// Helm values for the app's chart.
     pub values: Value,
-    /// The artifacts of its release that may hold objects.
+    /// Artifacts of the app's release that may contain Kubernetes objects.
     pub sources: Vec<Source>,
-    /// Whether only overrides name it.
+    /// Whether the app was added by an override rather than by a profile.
     pub is_added: bool,
 }
 
-/// An artifact, by digest.
+/// A release artifact from which Kubernetes objects are rendered, identified by digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Source {
     /// A file of manifests.
     Manifests(String),
-    /// A packed chart.
+    /// A packaged Helm chart.
     Chart(String),
-    /// The manifest of an image or a chart from a registry. Only its bytes tell which.
+    /// The OCI manifest of either an image or a chart; only its content shows which.
     Oci(String),
 }
 
-/// The number of events that a node holds of each hub, by scope and the start of the hub's key.
+/// A node's replication progress: the number of events that it has from each hub, by scope and hub key prefix.
 ///
-/// A hub's events reach a node in their order. So a node with a smaller number lacks some of them.
+/// A hub's events are delivered in order, so a node with a smaller count lacks some of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Knowledge(pub BTreeMap<String, BTreeMap<String, u64>>);
 
 impl Goal {
-    /// Makes the goal of a resolution. Returns `None` if it failed or no profile selects the site.
+    /// Builds the desired cluster state from a site's resolution. Returns `None` if resolution failed or no profile
+    /// selects the site.
     pub fn of(
         held: &Replica,
         place: &Place,
@@ -109,7 +112,7 @@ impl Goal {
         Self::of_view(&held.latest(), place, resolution, background)
     }
 
-    /// Does the same as [`Goal::of`] for a resolution that was made from a view of the replica.
+    /// Like [`DesiredClusterState::of`], for a resolution computed from a view of the replica.
     pub fn of_view(
         held: &ReplicaView<'_>,
         place: &Place,
@@ -149,7 +152,7 @@ impl Goal {
         })
     }
 
-    /// Returns whether an annotation of a profile names an object, its app, or `*`.
+    /// Returns whether any profile's `annotation` lists the object, its app, or `*`.
     pub fn permits(&self, annotation: &str, app: &str, key: &ObjectKey) -> bool {
         let key = key.to_string();
         let lists = self.rules.iter().filter_map(|profile| setting(profile, annotation));
@@ -157,7 +160,7 @@ impl Goal {
     }
 }
 
-/// Checks the text of [`ADOPT`], [`RECREATE`] or [`DELETE_CLAIMS`].
+/// Validates the value of an [`ADOPT`], [`RECREATE`] or [`DELETE_CLAIMS`] annotation.
 pub fn check_permit(text: &str) -> Result<(), String> {
     names(text).filter(|name| *name != "*").try_for_each(|name| match name.contains('/') {
         true => name.parse::<ObjectKey>().map(drop),
@@ -175,7 +178,8 @@ impl App {
             let spec = &release["spec"];
             spec["app"] == name && spec["version"] == run["version"] && spec["digest"] == run["digest"]
         };
-        // The edge verifies only releases with content, so one without must not stand in for such a release.
+        // Prefer a release with content: the edge verifies only those, so one without content must not be used in its
+        // place.
         let release =
             background.inputs.releases().filter(is_run).min_by_key(|found| !Release::has_content(found));
         let release = release.and_then(|release| Release::read(release));
@@ -225,7 +229,7 @@ impl Knowledge {
         known
     }
 
-    /// Returns a scope of which `other` knows an event that this lacks. Only the scopes of both count.
+    /// Returns a scope in which `other` has events that `self` lacks. Only scopes present in both are compared.
     pub fn lacks<'a>(&'a self, other: &Self) -> Option<&'a str> {
         let lacks = |(scope, own): &(&String, &BTreeMap<String, u64>)| {
             other.0.get(*scope).into_iter().flatten().any(|(hub, count)| own.get(hub).unwrap_or(&0) < count)
@@ -234,7 +238,7 @@ impl Knowledge {
     }
 }
 
-/// Returns the profiles with only what decides about the cluster.
+/// Reduces profiles to the annotations and fields that control cluster behaviour.
 fn rules(profiles: &[Arc<Value>]) -> Vec<Arc<Value>> {
     let has_modes = profiles.iter().any(|profile| setting(profile, MODES).is_some());
     let rule = |profile: &Arc<Value>| {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::*;
 
-/// Makes a namespace with one site, and the catalog of one app, which a profile names for stores.
+/// Creates a namespace with one site, and a profile that assigns one app to retail stores.
 fn fleet() -> Replica<MemoryStore> {
     let mut held = enrolled(&[("hub-a", 1), ("hub-b", 2)], &[]);
     let mut put = |kind, name, resource| drop(put(&mut held, kind, "acme", name, resource));

@@ -1,6 +1,6 @@
-//! The version and capabilities of each node, as its replicated status announces them or implies them.
+//! Each node's software version and capabilities, as announced in or inferred from its replicated status.
 //!
-//! A feature that older nodes cannot handle asks [`lacking`], and names the result in its refusal or warning.
+//! A feature that older nodes cannot handle calls [`lacking`], and lists the result in its error or warning.
 
 use std::fmt;
 
@@ -13,10 +13,11 @@ use serde_json::Value;
 
 use crate::site_reports::{HEALTHY, RESOLVER, reports};
 
-/// Maximum number of nodes that a message names.
+/// Maximum number of nodes listed in a message.
 const NAMED_MAX: usize = 5;
 
-/// What a node since 0.3.0 announces: in the `spec` of its `HubStatus`, or in its site report.
+/// The version and capabilities that nodes announce since 0.3.0, in the `spec` of their `HubStatus` or in their site
+/// report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
     /// The release, such as `0.3.0`.
@@ -33,7 +34,7 @@ impl Announcement {
     }
 }
 
-/// A node with its release.
+/// A node's name, software version and capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeVersion {
     /// The hub's name, or the site's name followed by `/NODE` if the site has several nodes.
@@ -47,7 +48,7 @@ pub struct NodeVersion {
 impl NodeVersion {
     /// Reads the `spec` of a `HubStatus`, which is null if there is none.
     pub fn of_hub(name: &str, spec: &Value) -> Self {
-        // Both older releases call themselves 0.1.0, but only the second sets these flags.
+        // Releases 0.1.0 and 0.2.0 both report their version as 0.1.0, but only 0.2.0 sets these flags.
         let flags = [Capability::Entries, Capability::Rollouts];
         let has_flag = |flag: &Capability| spec[flag.name()] == true;
         let inferred = match flags.iter().any(has_flag) {
@@ -88,7 +89,8 @@ impl NodeVersion {
     }
 }
 
-/// Returns the hubs that are not revoked, without the replica's own node, whose status may predate its upgrade.
+/// Returns the versions of all other hubs that are not revoked. The local node is excluded, because its status may
+/// predate its upgrade.
 pub fn other_hubs(replica: &Replica) -> Result<Vec<NodeVersion>, StoreError> {
     let others = super::enrolled(replica)?.into_iter().filter(|(_, key)| *key != Some(replica.author()));
     others

@@ -1,4 +1,4 @@
-//! Which hubs hold the content of a release. Each hub says so in its own register of the release's status.
+//! Tracks which hubs store a release's content. Each hub reports this in its own register of the release's status.
 
 use std::collections::BTreeSet;
 
@@ -9,19 +9,19 @@ use driftless_core::replica::{ChangeRequest, LabelSelector, Replica, Write, Writ
 use driftless_core::store::StoreError;
 use serde_json::{Value, json};
 
-/// State of content that only one of several hubs holds.
+/// Replication state of content that only one of several hubs stores.
 pub const UNDER_REPLICATED: &str = "UnderReplicated";
-/// State of content that no hub holds any more.
+/// Replication state of content that no hub stores any more.
 pub const LOST: &str = "Lost";
-/// State of content that two hubs hold, or the only one.
+/// Replication state of content that at least two hubs store, or the fleet's only hub.
 pub const REPLICATED: &str = "Replicated";
 
-/// Returns the names of the hubs whose word counts.
+/// Returns the names of the hubs that count as content replicas: those not revoked.
 pub fn names(replica: &Replica) -> Result<BTreeSet<String>, StoreError> {
     Ok(super::enrolled(replica)?.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Returns the state of a release's content among these hubs, and its holders.
+/// Returns the replication state of a release's content, and which of `hubs` store it.
 pub fn replication<'r>(release: &'r Release, hubs: &BTreeSet<String>) -> (&'static str, Vec<&'r str>) {
     let holders: Vec<&str> = release.holders().filter(|hub| hubs.contains(*hub)).collect();
     let state = match holders.len() {
@@ -32,7 +32,8 @@ pub fn replication<'r>(release: &'r Release, hubs: &BTreeSet<String>) -> (&'stat
     (state, holders)
 }
 
-/// Returns why a version has too few copies. A version whose content never came into the fleet needs none.
+/// Returns a message if an app version's content is under-replicated or lost. Versions whose content was never uploaded
+/// are exempt.
 pub fn shortage(
     replica: &Replica,
     namespace: &str,
@@ -50,7 +51,7 @@ pub fn shortage(
     Ok(short.map(|holders| format!("{holders} holds the content of {app} {version}")))
 }
 
-/// Returns why a new release cannot stand: it gives the tag of an earlier release to another image.
+/// Returns a reason to reject a new release if it reuses an earlier release's image tag for a different image.
 pub fn moved_tag(replica: &Replica, new: &Release) -> Result<Option<String>, StoreError> {
     let images: Vec<(&str, Digest)> = new.images().collect();
     if images.is_empty() {
@@ -65,7 +66,7 @@ pub fn moved_tag(replica: &Replica, new: &Release) -> Result<Option<String>, Sto
     }))
 }
 
-/// Writes whether a hub holds the content of a release, unless the status says so already.
+/// Records in a release's status whether `hub` stores its content, unless that is already recorded.
 pub fn note(
     replica: &mut Replica,
     release: &Release,
@@ -76,7 +77,7 @@ pub fn note(
         return Ok(());
     };
     let Some(view) = replica.get(&document)? else { return Ok(()) };
-    // An operator may have deleted the release, and made another of that name.
+    // An operator may have deleted the release and created another with the same name.
     let is_same = Release::read(&view.resource).is_some_and(|now| now.artifacts == release.artifacts);
     if !is_same || (view.resource["status"][HELD_BY][hub] == true) == holds {
         return Ok(());

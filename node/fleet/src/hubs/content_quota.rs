@@ -1,4 +1,4 @@
-//! The `ContentQuota` resources, which assign each namespace its bytes of content at a hub.
+//! `ContentQuota` resources, which limit the bytes of content that each namespace may store on a hub.
 
 use driftless_content::blobs::Quotas;
 use driftless_core::name::Kind;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// The name of a namespace's only `ContentQuota`.
 pub const NAME: &str = "default";
 
-/// Returns the resource that assigns a size such as `20GB`.
+/// Builds a `ContentQuota` resource with a limit such as `20GB`.
 pub fn resource(size: &str) -> Value {
     json!({
         "apiVersion": "driftless.dev/v1",
@@ -20,15 +20,15 @@ pub fn resource(size: &str) -> Value {
     })
 }
 
-/// Returns the bytes that a resource assigns.
+/// Parses the limit of a `ContentQuota` resource, in bytes.
 pub fn limit(resource: &Value) -> Result<u64, String> {
     let text = resource["spec"]["limit"].as_str().unwrap_or_default();
     parse_size(text).ok_or_else(|| format!("{text:?} is not a size such as 500MB or 20GiB"))
 }
 
-/// Returns each namespace that has a resource, with its assigned quota. Deleted resources do not count.
+/// Returns every namespace that contains a live resource, with its assigned quota, if any.
 ///
-/// For a quota that is damaged or invalid, `on_invalid` gets the namespace and the reason, and the default applies.
+/// A damaged or invalid quota is reported to `on_invalid` with its namespace and the reason, and the default applies.
 pub fn read(replica: &Replica, on_invalid: impl Fn(&str, &str)) -> Result<Quotas, StoreError> {
     let mut quotas = Quotas::new();
     for kind in Kind::ALL.into_iter().filter(|kind| !kind.is_fleet_wide()) {

@@ -1,6 +1,6 @@
-//! The addresses under which the machines of a site reach its edges. Certificates of the edges name them.
+//! The addresses at which a site's machines reach its edge nodes, which are included in the edges' certificates.
 //!
-//! They stand in an annotation, which hubs of the first release accept too.
+//! They are stored in an annotation, so that hubs running the first release accept them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,14 +10,14 @@ use driftless_core::replica::{LabelSelector, Replica};
 use driftless_core::store::StoreError;
 use serde_json::Value;
 
-/// Annotation of a `Site`: host names and IP addresses, with commas between them.
+/// `Site` annotation with a comma-separated list of host names and IP addresses.
 pub const ADDRESSES: &str = "driftless.dev/addresses";
-/// Most addresses of one site.
+/// Maximum number of addresses per site.
 const ADDRESSES_MAX: usize = 32;
-/// Longest host name, in bytes.
+/// Maximum length of a host name, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 
-/// Reads the annotation of a site, in its order. The error says why it cannot be used.
+/// Parses a site's address annotation, preserving its order, or returns why it is invalid.
 pub fn parse(site: &Value) -> Result<Vec<String>, String> {
     let text = site["metadata"]["annotations"][ADDRESSES].as_str().unwrap_or_default();
     let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
@@ -29,9 +29,9 @@ pub fn parse(site: &Value) -> Result<Vec<String>, String> {
     }
 }
 
-/// Returns the addresses that the certificates of a site's edges may name.
+/// Returns the addresses that may appear in the certificates of a site's edges.
 ///
-/// The hosts of hubs are none of them. Otherwise an operator of one namespace could let an edge pose as a hub.
+/// Hub hosts are excluded, because otherwise an operator of one namespace could make an edge impersonate a hub.
 pub fn certified(replica: &Replica, namespace: &str, site: &str) -> Result<BTreeSet<String>, StoreError> {
     let site = Document::new(Kind::Site, namespace, site).ok().map_or(Ok(None), |site| replica.get(&site))?;
     let mut addresses =
@@ -49,7 +49,7 @@ pub fn certified(replica: &Replica, namespace: &str, site: &str) -> Result<BTree
     Ok(addresses)
 }
 
-/// Returns an address in its one spelling.
+/// Validates a host name or IP address and returns its canonical form.
 fn address(word: &str) -> Result<String, String> {
     let name = word.trim_end_matches('.').to_lowercase();
     let ip = word.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
@@ -58,11 +58,11 @@ fn address(word: &str) -> Result<String, String> {
     let is_name = name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label) && !ends_with_number;
     match ip {
         Some(ip) if ip.is_loopback() || ip.is_unspecified() => {
-            Err(format!("{word:?} is no address for other machines"))
+            Err(format!("{word:?} is not an address for other machines"))
         }
         Some(ip) => Ok(ip.to_string()),
         None if name == "localhost" || name.ends_with(".invalid") => {
-            Err(format!("{word:?} is no address for other machines"))
+            Err(format!("{word:?} is not an address for other machines"))
         }
         None if is_name => Ok(name),
         None => Err(format!("{word:?} is neither a host name nor an IP address; leave the port out")),

@@ -1,17 +1,18 @@
-//! The limit of a namespace on the sites that one change may reach, and the number that passes it.
+//! A namespace's limit on the number of sites that one change may affect, and the annotation that overrides it.
 //!
-//! Older nodes know no document for a namespace. So the limit is an annotation of a draft, which applies to no site.
+//! Older nodes have no document kind for namespaces, so the limit is stored as an annotation on a draft profile, which
+//! applies to no site.
 
 use serde_json::{Value, json};
 
-/// Name of the profile that holds the limit.
+/// Name of the draft profile that stores a namespace's site limit.
 pub const PROFILE: &str = "driftless-limits";
-/// Its annotation: a count, or a percentage such as `25%`.
+/// Annotation with the site limit: a count, or a percentage such as `25%`.
 pub const LIMIT: &str = "driftless.dev/namespace-max-sites";
-/// Annotation of any resource: the number of sites that its changes may reach, whatever the limit.
+/// Annotation on any resource with the number of sites that its changes may affect, overriding the namespace's limit.
 pub const PERMIT: &str = "driftless.dev/max-sites";
 
-/// Returns the profile that sets a limit.
+/// Builds the draft profile that sets a namespace's site limit.
 pub fn profile(limit: &str) -> Value {
     json!({
         "apiVersion": "driftless.dev/v1",
@@ -21,12 +22,12 @@ pub fn profile(limit: &str) -> Value {
     })
 }
 
-/// Returns the limit in that profile, as its author wrote it.
+/// Returns the unparsed site limit from the limit profile.
 pub fn limit(profile: &Value) -> Option<&str> {
     profile["metadata"]["annotations"][LIMIT].as_str()
 }
 
-/// Returns the number in a resource's annotation.
+/// Returns the number of sites that a resource's [`PERMIT`] annotation allows.
 pub fn permit(resource: &Value) -> Option<usize> {
     resource["metadata"]["annotations"][PERMIT].as_str()?.parse().ok()
 }

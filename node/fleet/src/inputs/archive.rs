@@ -1,19 +1,19 @@
-//! Archives: revisions of a profile, kept as archived Profiles named `<profile>.<revision>`.
+//! Archived profile revisions, stored as Profiles named `<profile>.<revision>` with lifecycle `Archived`.
 //!
-//! With an archive, a node finds a revision by one read. It checks the content against the revision. So an edited
-//! or deleted archive only makes the node search the profile's history.
+//! An archive lets a node load a revision with one read. Its content is verified against the revision hash, so if it is
+//! edited or deleted the node merely falls back to searching the profile's history.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{REVISION_SHORT_DIGITS, revision};
 use serde_json::{Value, json};
 
-/// Returns the archive of a revision, or `None` if the revision is too short or the name too long.
+/// Returns the document name of a revision's archive, or `None` if the revision is too short or the name too long.
 pub(crate) fn name(profile: &Document, revision: &str) -> Option<Document> {
     let name = format!("{}.{}", profile.name(), revision.get(..REVISION_SHORT_DIGITS)?);
     Document::new(Kind::Profile, profile.namespace(), &name).ok()
 }
 
-/// Returns the profile and the revision, if a document has the name of an archive.
+/// If a document is named like an archive, returns the profile and revision that it archives.
 pub(crate) fn origin(archive: &Document) -> Option<(Document, &str)> {
     let (profile, revision) = archive.name().rsplit_once('.').filter(|_| archive.kind() == Kind::Profile)?;
     let profile = Document::new(Kind::Profile, archive.namespace(), profile).ok()?;
@@ -21,7 +21,7 @@ pub(crate) fn origin(archive: &Document) -> Option<(Document, &str)> {
         .then_some((profile, revision))
 }
 
-/// Returns the archive of a spec, as a resource.
+/// Builds the archive resource for a profile spec.
 pub(crate) fn packed(spec: &Value) -> Value {
     let mut spec = spec.as_object().cloned().unwrap_or_default();
     spec.remove("revision");
@@ -29,7 +29,8 @@ pub(crate) fn packed(spec: &Value) -> Value {
     json!({"spec": spec})
 }
 
-/// Returns the spec in an archive, if it has the wanted revision. The revision tells which lifecycle it had.
+/// Returns the spec in an archive if it hashes to the `wanted` revision. The original lifecycle is recovered by trying
+/// each value.
 pub(crate) fn unpacked(archive: &Value, wanted: &str) -> Option<Value> {
     let mut spec = archive["spec"].as_object()?.clone();
     spec.remove("lifecycle").filter(|lifecycle| lifecycle == "Archived")?;

@@ -1,8 +1,8 @@
-//! Inputs of resolution at a past time, computed from the events of the documents.
+//! Resolution inputs as of a past time, reconstructed from document histories.
 //!
-//! The rules of the present apply to documents as they were. They pick the revision that was pinned, and
-//! leave out overrides that were reported as over by then. Nothing of the present is mixed in, except pinned
-//! revisions: a revision names its content, whenever it was written.
+//! The current rules are applied to the past documents: the revision pinned at that time is used, and overrides
+//! reported as expired by then are omitted. No later state is used except to look up pinned revisions, which are
+//! content hashes and so do not depend on time.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,44 +17,44 @@ use super::pinned_revisions::{Pinned, pin, pinned};
 use super::{NamespaceInputs, Object, SiteFacts};
 use crate::override_expiry::end_of;
 
-/// Documents at one past time.
+/// A set of documents reconstructed as of one past time.
 #[derive(Debug)]
 pub struct PastDocuments {
     time_ms: u64,
     documents: BTreeMap<Document, Was>,
 }
 
-/// Knowledge about a document at the past time.
+/// What is known about a document's state at a past time.
 #[derive(Debug)]
 enum Was {
-    /// The state is known. A profile also has the states of earlier revisions that sites ran.
+    /// The state is known. For a profile, this includes the states of earlier revisions that sites were running.
     So {
         state: Arc<DocumentState>,
         version: u64,
         object: Option<Object>,
         revisions: BTreeMap<String, Arc<DocumentState>>,
     },
-    /// A checkpoint replaced the events of that time.
+    /// The events of that time have been compacted into a checkpoint.
     Forgotten { since_ms: u64 },
 }
 
-/// The document's state at that time is no longer known. Nothing was changed.
+/// Error for a document whose state at the requested time has been compacted away.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the state of {document} at that time is gone")]
 pub struct Forgotten {
     /// The document in question.
     pub document: Document,
-    /// Start of the known history, in milliseconds since 1970.
+    /// Time from which the document's history is available, in Unix milliseconds.
     pub since_ms: u64,
 }
 
 impl PastDocuments {
-    /// Starts without documents, at a time in milliseconds since 1970.
+    /// Creates an empty set for the time `time_ms`, in Unix milliseconds.
     pub fn new(time_ms: u64) -> Self {
         Self { time_ms, documents: BTreeMap::new() }
     }
 
-    /// Adds a document with all of its held events, in log order.
+    /// Adds a document, reconstructing its past state from all its stored events in log order.
     pub fn add(&mut self, document: Document, history: &[HistoryEntry]) -> Result<(), RebuildError> {
         let was = match as_of(history, self.time_ms) {
             Ok(None) => return Ok(()),
@@ -90,7 +90,7 @@ impl PastDocuments {
         }
     }
 
-    /// Returns the state that applied to sites. For a pinned profile, it is that of the pinned revision.
+    /// Returns the state that was in effect for sites. For a pinned profile, this is the pinned revision's.
     pub fn applying_state(&self, document: &Document) -> Result<Option<Arc<DocumentState>>, Forgotten> {
         let pin = self.view(document)?.and_then(|view| pin(&view.resource));
         self.state_at(document, &pin.unwrap_or_default())
@@ -130,8 +130,8 @@ impl PastDocuments {
 
     /// Returns the inputs for resolving one site, or `None` if the site did not exist.
     ///
-    /// A checkpoint may have replaced the site's own reports. This fails only if claims or rollouts
-    /// depend on them. Otherwise each of the site's own overrides counts as over from its end on.
+    /// If the site's reports have been compacted, this fails only when claims or rollouts depend on them. Otherwise
+    /// each of the site's own overrides is treated as expired from its expiry time.
     pub fn inputs(&self, site: &Document) -> Result<Option<(NamespaceInputs, SiteFacts)>, Forgotten> {
         let Some(view) = self.view(site)? else { return Ok(None) };
         let objects = |kind| -> Result<Vec<Object>, Forgotten> {
@@ -163,7 +163,7 @@ impl PastDocuments {
         let report = match report {
             Err(forgotten) if desired.asks_for_claims() || desired.has_targets() => return Err(forgotten),
             Err(_) => {
-                // Sites report an override as over at its end, but the exact time of the report is not known.
+                // The time of the site's expiry report is unknown, so assume that it came exactly at the expiry time.
                 desired.leave_out_over(site, &view.resource, self.time_ms);
                 None
             }
@@ -182,7 +182,7 @@ impl PastDocuments {
 }
 
 impl NamespaceInputs {
-    /// Removes the site's own overrides that had ended by `time_ms`.
+    /// Removes the site's own overrides that had expired by `time_ms`.
     fn leave_out_over(&mut self, site: &Document, resource: &Value, time_ms: u64) {
         let local_ms = self.local_written_ms.get(site.name()).copied();
         let own = self.overrides_of(Some(site.name()));
@@ -193,7 +193,7 @@ impl NamespaceInputs {
         });
     }
 
-    /// Returns whether a site may have taken up the target of a rollout.
+    /// Returns whether any profile or app has a rollout target that a site may have activated.
     fn has_targets(&self) -> bool {
         self.profiles.iter().chain(&self.apps).any(|object| object.specs().nth(1).is_some())
     }

@@ -1,4 +1,4 @@
-//! Compares the objects of a namespace at two times. Both must come from one replica.
+//! Compares two snapshots of a namespace's objects, taken from the same replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use driftless_core::resolve::Reach;
 use super::{NamespaceInputs, Object};
 
 impl NamespaceInputs {
-    /// Returns whether both hold equal versions of all objects. Both must come from one replica.
+    /// Returns whether both snapshots have the same version of every object. They must come from the same replica.
     pub fn is_same(&self, other: &Self) -> bool {
         self.changed_since(other).is_empty()
     }
@@ -38,7 +38,8 @@ impl NamespaceInputs {
         named.collect()
     }
 
-    /// Returns whether a changed object is a profile that applies to the same sites as `before`, in one revision.
+    /// Returns whether `document` is a profile that selects the same sites as in `before`, with no rollout in either
+    /// snapshot.
     pub fn keeps_sites(&self, before: &Self, document: &Document) -> bool {
         let reach = |inputs| {
             let object = Self::object(inputs, document).filter(|object| object.specs().nth(1).is_none())?;
@@ -48,7 +49,7 @@ impl NamespaceInputs {
     }
 }
 
-/// Returns the names of the objects that only one list has, or that have another version there.
+/// Returns the names of the objects that are in only one list or have different versions.
 fn differing<'a>(now: &'a [Object], then: &'a [Object]) -> Vec<&'a str> {
     let pairs = || now.iter().zip(then);
     if now.len() == then.len()

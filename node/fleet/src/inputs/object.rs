@@ -1,4 +1,5 @@
-//! One profile, override, app or release, with each content that a site may run of it.
+//! A profile, override, app or release as an input to resolution, with every variant that a site may run during
+//! rollouts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,23 +16,23 @@ use super::SiteFacts;
 pub(super) struct Object {
     pub(super) name: Arc<str>,
     pub(super) version: u64,
-    /// The resource as it is written.
+    /// The resource as stored, regardless of pins and rollouts.
     pub(super) written: Arc<Value>,
-    /// The base, as a map with the key `spec`.
+    /// The base variant, which sites outside any rollout run, as an object with the key `spec`.
     pub(super) root: Arc<Value>,
     pub(super) moving: Option<Arc<Moving>>,
 }
 
-/// The rollouts of a profile or an app.
+/// The rollout state of a profile or app.
 #[derive(Debug)]
 pub(super) struct Moving {
     pub(super) moves: Moves,
-    /// The target of each move, by id: its name as an input, and a map with the key `spec`.
+    /// The target of each rollout step, by id: its input name, and an object with the key `spec`.
     targets: BTreeMap<String, (String, Arc<Value>)>,
 }
 
 impl Object {
-    /// Takes a resource as it is written.
+    /// Wraps a resource as stored, ignoring pins and rollouts.
     pub(super) fn of(view: View) -> Self {
         Self {
             name: view.document.name().into(),
@@ -42,7 +43,8 @@ impl Object {
         }
     }
 
-    /// Takes a resource as it applies to sites. `find` returns an earlier revision of a profile.
+    /// Wraps a resource as it applies to sites, resolving pins and rollout targets. `find` loads an earlier revision of
+    /// a profile.
     pub(super) fn applying<E>(
         view: &View,
         mut find: impl FnMut(&str) -> Result<Arc<Value>, E>,
@@ -88,7 +90,7 @@ impl Object {
         Ok(object)
     }
 
-    /// Returns the base.
+    /// Returns the base variant as a resolution input.
     pub(super) fn input(&self) -> ObjectInput<'_> {
         ObjectInput { name: &self.name, spec: &self.root["spec"] }
     }
@@ -98,7 +100,7 @@ impl Object {
         self.targets_at(site).next().unwrap_or_else(|| self.input())
     }
 
-    /// Returns the targets that a site runs, one at most for each slot.
+    /// Returns the rollout targets that a site runs, at most one per slot.
     pub(super) fn targets_at(&self, site: &SiteFacts) -> impl Iterator<Item = ObjectInput<'_>> {
         self.moving.iter().flat_map(move |moving| {
             let Moving { moves, targets } = &**moving;

@@ -1,7 +1,7 @@
-//! The objects that may matter to one site, remembered between two surveys.
+//! Cache of the objects that may affect one site, kept between resolutions.
 //!
-//! Most profiles of a namespace select other sites. A site's node remembers the names of those that select
-//! its site. So after a change it reads only changed and relevant objects. Of the others it reads only the selector.
+//! Most profiles in a namespace select other sites. An edge remembers which ones select its site, so after a change it
+//! reads only changed and relevant objects in full, and only the selector of the others.
 
 use std::collections::BTreeSet;
 
@@ -14,31 +14,32 @@ use driftless_core::store::StoreError;
 use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
 use crate::follower::Follower;
 
-/// Profiles and overrides that may matter to one site, as of the last survey; empty before the first.
+/// The profiles and overrides that may affect one site, as of its last resolution; empty before the first.
 #[derive(Debug, Default)]
 pub struct Relevant {
-    /// Pinned revisions that were found.
+    /// Cache of pinned revisions.
     pub(super) pins: Pins,
     follower: Follower,
-    /// The site at the last survey. `None` if that survey hid provisional events, which no later change announces.
+    /// The site at the last resolution. `None` if that used a view without provisional events, because no later change
+    /// notification would announce them.
     site: Option<SiteFacts>,
     documents: BTreeSet<Document>,
 }
 
 impl Relevant {
-    /// Returns the profiles and overrides that may matter to the site.
+    /// Returns the profiles and overrides that may affect the site.
     pub fn documents(&self) -> impl Iterator<Item = &Document> {
         self.documents.iter()
     }
 
-    /// Passes over the changes since the last survey, if they are all of profiles for other sites.
+    /// Skips the changes since the last resolution if they only concern profiles for other sites.
     ///
-    /// Returns whether it did. Another survey would then find what the last one found.
+    /// Returns true if it did, in which case resolving again would give the same result.
     pub fn passes_over(&mut self, replica: &Replica) -> bool {
         self.passes_over_in(&replica.latest())
     }
 
-    /// Does the same as [`Self::passes_over`] in a view of the replica.
+    /// Like [`Self::passes_over`], but in a view of the replica.
     pub fn passes_over_in(&mut self, replica: &ReplicaView<'_>) -> bool {
         let Some(site) = self.site.as_ref().filter(|_| replica.is_latest()) else { return false };
         let mut follower = self.follower;
@@ -54,7 +55,7 @@ impl Relevant {
         passes
     }
 
-    /// Returns the documents to read to find the relevant ones, by kind and name.
+    /// Returns the profiles and overrides that must be read to update the relevant set, sorted by kind and name.
     pub(super) fn to_read(
         &self,
         replica: &ReplicaView<'_>,
@@ -84,7 +85,7 @@ impl Relevant {
                     .collect()
             }
         };
-        // The name of a profile may have a dot, but names no owner.
+        // Check only overrides: a dot in a profile's name does not indicate an owning site.
         let is_of_other = |document: &Document| {
             document.kind() == Kind::Override
                 && document.owner().is_some_and(|owner| owner != site.document.name())
@@ -93,7 +94,7 @@ impl Relevant {
         Ok(documents)
     }
 
-    /// Remembers the objects that matter.
+    /// Records the collected objects as the relevant set.
     pub(super) fn note(&mut self, replica: &ReplicaView<'_>, site: &SiteFacts, collected: &NamespaceInputs) {
         let own = collected.site_overrides.values().flatten();
         let overrides = collected.selector_overrides.iter().chain(own).map(|object| (Kind::Override, object));
@@ -107,15 +108,16 @@ impl Relevant {
     }
 }
 
-/// Returns whether each object selects both states of a site or none. The `Site` holds labels and region.
+/// Returns whether every selector matches two states of a site identically, because its `Site` version and claims are
+/// unchanged.
 fn is_selected_alike(one: &SiteFacts, other: &SiteFacts) -> bool {
     (&one.document, one.stamp[0], &one.claims) == (&other.document, other.stamp[0], &other.claims)
 }
 
-/// The profiles that are plainly for other sites than one.
+/// A cheap filter for profiles that clearly do not select a given site.
 pub(super) struct ForOthers<'a> {
     replica: &'a ReplicaView<'a>,
-    /// `None` while selectors alone do not tell: the site is invalid, or documents wait to be executed again.
+    /// `None` while selectors alone are not conclusive: the site is invalid, or documents are waiting to be replayed.
     site: Option<Subject<'a>>,
 }
 
@@ -124,11 +126,12 @@ impl<'a> ForOthers<'a> {
         Self { replica, site: Subject::of(site).filter(|_| replica.replica().outdated() == 0) }
     }
 
-    /// Reads only the fields that say which sites a profile is for. A profile with several revisions is not plain.
+    /// Returns whether `document` is a profile that clearly does not select the site, reading only its selecting
+    /// fields. Returns false for a profile with a pin or rollout.
     pub(super) fn contains(&self, document: &Document) -> bool {
         let is_profile = document.kind() == Kind::Profile && archive::origin(document).is_none();
         let Some(site) = self.site.as_ref().filter(|_| is_profile) else { return false };
-        // The caller reads all other documents, and so meets an error again.
+        // On error, return false: the caller then reads the document itself and reports the error.
         let Ok(Some(state)) = self.replica.state(document) else { return false };
         let part = view::part(&state, &["/spec/lifecycle", "/spec/revision", "/spec/selector", "/status"]);
         let has_revisions = part.get("status").is_some() || part["spec"].get("revision").is_some();
@@ -161,8 +164,8 @@ mod tests {
         let site = |class: &str| json!({"metadata": {"labels": {"class": class}}, "spec": {"region": "eu"}});
         let claims = |other: u8| json!({"status": {"claims": {"gpu": "a100"}, "other": other}});
         let steps = [
-            // Each row has a write, and the number of objects read after it: all, or the changed and relevant
-            // ones.
+            // Each row is a write and the number of objects read afterwards: either all, or only the changed and
+            // relevant ones.
             (Kind::Profile, "base", Some(profile(5, "")), 52),
             (Kind::Profile, "base", Some(profile(6, "")), 1),
             (Kind::Profile, "tower-7", Some(profile(7, "")), 2),

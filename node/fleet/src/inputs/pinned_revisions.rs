@@ -1,7 +1,7 @@
-//! Pinned revisions: a profile at the state whose spec had the content that the pin names.
+//! Resolves pinned revisions: finds the past state of a profile whose spec has the pinned content hash.
 //!
-//! The search covers the states that authors had when they wrote ([`each_state`]). The order in which events
-//! reached this replica does not matter. So replicas with equal events find equal content and equal authors.
+//! The search covers the states that authors saw when they wrote ([`each_state`]), so it does not depend on the order
+//! in which events arrived. Replicas with the same events therefore find the same content and authors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use serde_json::{Value, json};
 
 use super::{Object, archive};
 
-/// Maximum number of remembered pinned revisions.
+/// Maximum number of cached pinned revisions.
 const PINS_MAX: usize = 1_024;
 
-/// Specs of pinned revisions that were found in histories. Each is valid until its history changes.
+/// Cache of pinned revisions found in profile histories. An entry is valid until that history changes.
 #[derive(Debug, Default)]
 pub struct Pins(BTreeMap<(Document, String), Found>);
 
 #[derive(Debug)]
 struct Found {
-    /// Position of the document's last event, and the version of the knowledge about keys.
+    /// The document's version and the replica's authority version for which this entry is valid.
     as_of: (u64, u64),
-    /// A map with the key `spec`.
+    /// The revision's content, as an object with the key `spec`.
     root: Arc<Value>,
 }
 
@@ -36,7 +36,7 @@ impl Pins {
         self.applying_in(&replica.latest(), view)
     }
 
-    /// Does the same as [`Self::applying`] in a view of the replica.
+    /// Like [`Self::applying`], but in a view of the replica.
     pub(super) fn applying_in(
         &mut self,
         replica: &ReplicaView<'_>,
@@ -53,7 +53,7 @@ impl Pins {
         Ok(Object { version, ..object })
     }
 
-    /// Finds a revision in the history of a profile, unless the last search still holds.
+    /// Finds a revision in a profile's history, using the cached result if it is still valid.
     fn search(
         &mut self,
         replica: &ReplicaView<'_>,
@@ -65,7 +65,7 @@ impl Pins {
         }
         let replica = replica.replica();
         let key = (view.document.clone(), wanted.to_owned());
-        // A what-if question uses the stored history of the document.
+        // A previewed change has no real version, so use that of the stored document.
         let version = replica.get(&key.0)?.map_or(0, |stored| stored.version);
         let as_of = (version, replica.authority().version());
         if let Some(found) = self.0.get(&key).filter(|found| found.as_of == as_of) {
@@ -76,22 +76,21 @@ impl Pins {
         if self.0.len() >= PINS_MAX {
             self.0.clear();
         }
-        // A profile without history exists only in a what-if question, and the next question may bring another.
+        // A profile without history exists only in a preview. Do not cache it, because the next preview may differ.
         if !history.is_empty() {
             self.0.insert(key, Found { as_of, root: Arc::clone(&root) });
         }
         Ok(root)
     }
 
-    /// Forgets the pinned revisions of a document.
+    /// Removes a document's revisions from the cache.
     pub(super) fn forget(&mut self, document: &Document) {
         self.0.retain(|(found, _), _| found != document);
     }
 }
 
-/// Returns the state whose values apply to sites. For a pinned profile, it is that of the pinned revision.
-///
-/// Reads the history of a pinned profile.
+/// Returns the document state that is in effect for sites. For a pinned profile, this is the pinned revision's, which
+/// requires reading its history.
 pub fn applying_state(
     replica: &Replica,
     document: &Document,
@@ -104,7 +103,7 @@ pub fn applying_state(
     Ok(state_at(replica, document, &pin)?.or(Some(state)))
 }
 
-/// Returns the last state of a profile with this revision. Reads the profile's history.
+/// Searches a profile's history for the last state with the given revision.
 pub fn state_at(
     replica: &Replica,
     profile: &Document,
@@ -114,7 +113,7 @@ pub fn state_at(
     Ok(at_revision(profile, &history, wanted).map(|(_, state)| attributed(Arc::new(state), &history)))
 }
 
-/// Returns the spec of a revision. An empty text stands for the newest one.
+/// Returns a profile's spec at a revision. An empty string means the current one.
 pub(crate) fn spec_at(replica: &Replica, profile: &View, wanted: &str) -> Result<Option<Value>, StoreError> {
     let View { document, resource, .. } = profile;
     if revision(&resource["spec"]).starts_with(wanted) {
@@ -147,16 +146,16 @@ pub fn pin(profile: &Value) -> Option<String> {
 /// A profile at the revision that it pins.
 #[derive(Debug)]
 pub(super) struct Pinned {
-    /// A map with the key `spec`.
+    /// The revision's content, as an object with the key `spec`.
     pub(super) root: Arc<Value>,
     /// The last state with that revision.
     pub(super) state: Option<Arc<DocumentState>>,
 }
 
-/// Returns a profile at a pinned revision.
+/// Resolves a profile at a pinned revision.
 ///
-/// The pin may match no revision of the history, or several. The returned spec then fails the sites to which
-/// the profile applied before, so that they keep their active configuration.
+/// If the pin matches no revision or several, the returned spec makes resolution fail for the sites that the profile
+/// previously selected, so that they keep their active configuration.
 pub(super) fn pinned(view: &View, history: &[HistoryEntry], pin: &str) -> Pinned {
     let (spec, state) = match at_revision(&view.document, history, pin) {
         Some((mut spec, state)) => {
@@ -174,7 +173,7 @@ pub(super) fn pinned(view: &View, history: &[HistoryEntry], pin: &str) -> Pinned
     Pinned { root: Arc::new(json!({"spec": spec})), state }
 }
 
-/// Returns the fields of a spec that decide to which sites it applies.
+/// Returns the fields of a spec that determine which sites it applies to.
 fn selecting(spec: &Value) -> Value {
     let fields = ["selector", "lifecycle"]
         .into_iter()
@@ -182,8 +181,8 @@ fn selecting(spec: &Value) -> Value {
     Value::Object(fields.collect())
 }
 
-/// Returns the selecting fields that applied last, or `None` if the profile never existed. Edits of a pinned
-/// profile have no effect on them.
+/// Returns the selector and lifecycle that were last in effect, or `None` if the profile never existed. Edits made
+/// while a profile is pinned are not in effect.
 fn last_applying(document: &Document, history: &[HistoryEntry]) -> Option<Value> {
     struct Had {
         revision: String,
@@ -225,7 +224,7 @@ fn at_revision(document: &Document, history: &[HistoryEntry], pin: &str) -> Opti
             found = Some((own, resource["spec"].take(), state.clone()));
         }
     });
-    // Events that do not form a document give no state.
+    // If the events cannot be replayed into a document, there is no state.
     visited.ok()?;
     found.filter(|_| !is_ambiguous).map(|(_, spec, state)| (spec, state))
 }
@@ -297,7 +296,7 @@ mod tests {
         let [mut a, mut b] = hubs;
         put(&mut a, Kind::Profile, "base", profile(2, ""));
         carry(&a, &mut b);
-        // Two hubs change the profile concurrently. The state of each is a revision at both.
+        // Two hubs change the profile concurrently. Each hub's state must be a valid revision on both.
         let edit = |hub: &mut Replica<MemoryStore>, by: &str, patch: Value| {
             let change = ChangeRequest::MergePatch(json!({"spec": patch}));
             hub.write(Write::new(base(), change, by, NOW_MS)).unwrap();

@@ -1,13 +1,13 @@
-//! The read model of a fleet: what a node derives from its replica for many requests.
+//! The fleet's read model: an incrementally updated cache of resolution inputs, shared between requests.
 //!
-//! Resolving a site needs every object of its namespace. Counting sites needs every site. Few of them change
-//! between two requests. So the model follows the replica, notes which documents changed, and reads only those.
+//! Resolving a site needs every object in its namespace, and counting sites needs every site, but few of them change
+//! between requests. The model therefore tracks the replica's changes and rereads only the changed documents.
 //!
-//! Readers derive more from the model, such as resolved sites. Each has a [`Follower`] of its own, and learns
-//! from it which part of the model changed.
+//! Further caches, such as resolved sites, are derived from the model. Each has its own [`Follower`] to learn which
+//! part has changed.
 //!
-//! A document can be damaged in the store. [`ReadModel::of`] and [`ReadModel::sites`] then fail, which suits callers
-//! that write or delete. Their `readable_` variants return the rest, and name the damaged documents.
+//! If a stored document is damaged, [`ReadModel::of`] and [`ReadModel::sites`] fail, which suits callers that write or
+//! delete. Their `readable_` variants return the remaining documents and list the damaged ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,24 +20,24 @@ use serde_json::json;
 use super::{NamespaceInputs, Object, Pins, SiteFacts, archive, deciding};
 use crate::follower::Follower;
 
-/// Maximum number of namespaces that a model holds; it then starts over. A node has fewer requests at a time, so
-/// each can read its sites in several calls.
+/// Maximum number of cached namespaces, at which the cache is cleared. It exceeds the number of concurrent requests, so
+/// each request can read its sites over several calls.
 const NAMESPACES_MAX: usize = 4_096;
 
 /// The sites of a namespace, each with its own report.
 pub type SitesFacts = Arc<BTreeMap<Document, Arc<SiteFacts>>>;
 
-/// Objects and sites of the namespaces that requests asked for.
+/// Cached objects and sites of the namespaces that requests have accessed.
 #[derive(Debug, Default)]
 pub struct ReadModel {
-    /// Pinned revisions that were found.
+    /// Cache of pinned revisions.
     pub pins: Pins,
     follower: Follower,
     objects: BTreeMap<String, Part<NamespaceInputs>>,
     sites: BTreeMap<String, Part<BTreeMap<Document, Arc<SiteFacts>>>>,
 }
 
-/// What the model knows of one namespace.
+/// The read model's cached data for one namespace.
 #[derive(Debug)]
 struct Part<T> {
     known: Arc<T>,
@@ -54,23 +54,21 @@ impl<T> Part<T> {
 }
 
 impl ReadModel {
-    /// Returns the objects that concern the sites of a namespace, as [`NamespaceInputs::collect`] does. It
-    /// includes writes that are only staged.
+    /// Returns a namespace's objects, like [`NamespaceInputs::collect`], including staged writes.
     ///
-    /// Costs a read of each object that changed since the last call. Returns the earlier allocation if none
-    /// did.
+    /// Reads only the objects changed since the last call, and returns the same `Arc` if there are none.
     pub fn of(&mut self, replica: &Replica, namespace: &str) -> Result<Arc<NamespaceInputs>, StoreError> {
         let (inputs, damaged) = self.readable_objects(replica, namespace)?;
         if damaged.is_empty() {
             return Ok(inputs);
         }
         damaged.iter().try_for_each(|document| self.check_readable(replica, document))?;
-        // They have been repaired.
+        // The damaged documents have been repaired, so rebuild the cache.
         self.objects.remove(namespace);
         NamespaceInputs::collect(replica, namespace, &mut self.pins).map(Arc::new)
     }
 
-    /// Returns the objects as [`ReadModel::of`] does, without the damaged ones, and the names of those.
+    /// Like [`ReadModel::of`], but omits damaged objects and returns their names.
     ///
     /// A damaged object is not read again until it changes.
     pub fn readable_objects(
@@ -79,7 +77,7 @@ impl ReadModel {
         namespace: &str,
     ) -> Result<(Arc<NamespaceInputs>, BTreeSet<Document>), StoreError> {
         self.follow(replica);
-        // After a failure, the next request collects all objects.
+        // Remove the entry while updating it, so that after an error the next request rebuilds it.
         let mut part = match self.objects.remove(namespace) {
             Some(part) => part,
             None => match unless_damaged(NamespaceInputs::collect(replica, namespace, &mut self.pins))? {
@@ -106,11 +104,10 @@ impl ReadModel {
         Ok(found)
     }
 
-    /// Returns the sites of a namespace, or `None` if the model has to read more of them in further calls.
+    /// Returns a namespace's sites, or `None` if more remain to be read and the caller must call again.
     ///
-    /// Each call reads at most `limit` sites, of those that changed. So it never holds up the replica's owner
-    /// for long. Unchanged sites keep their earlier allocation. Each call reads staged sites again, so a node
-    /// calls this after a commit.
+    /// Each call reads at most `limit` changed sites, so that it never blocks the writer thread for long. Unchanged
+    /// sites keep their `Arc`. Sites with staged writes are reread on every call, so call this after a commit.
     pub fn sites(
         &mut self,
         replica: &Replica,
@@ -122,7 +119,7 @@ impl ReadModel {
             return Ok(Some(sites));
         }
         damaged.iter().try_for_each(|document| self.check_readable(replica, document))?;
-        // They have been repaired.
+        // The damaged documents have been repaired, so rebuild the cache.
         self.sites.remove(namespace);
         Ok(None)
     }
@@ -168,7 +165,7 @@ impl ReadModel {
         }
     }
 
-    /// Notes which documents changed since the last request.
+    /// Marks the documents changed since the last request as outdated.
     fn follow(&mut self, replica: &Replica) {
         let news = self.follower.look(replica);
         if news.authority_changed || self.objects.len() >= NAMESPACES_MAX {
@@ -192,13 +189,13 @@ impl ReadModel {
     }
 }
 
-/// Returns the site that a document describes: the `Site` itself, or its report.
+/// Returns the `Site` to which a `Site` or `SiteStatus` document belongs.
 pub fn site_of(document: &Document) -> Option<Document> {
     let is_of_site = matches!(document.kind(), Kind::Site | Kind::SiteStatus);
     is_of_site.then(|| Document::new(Kind::Site, document.namespace(), document.name()).ok())?
 }
 
-/// Returns `None` if a record is damaged. Damage to the whole store remains an error.
+/// Converts the error for a single damaged record to `None`. Damage to the whole store remains an error.
 fn unless_damaged<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match read {
         Err(StoreError::Damaged { key: Some(_), .. }) => Ok(None),
@@ -226,7 +223,7 @@ fn read_site(
     })))
 }
 
-/// Updates an object to its current state, or removes one that is gone.
+/// Reloads one object from the replica, or removes it if it has been deleted.
 fn take_up(
     inputs: &mut Arc<NamespaceInputs>,
     replica: &Replica,

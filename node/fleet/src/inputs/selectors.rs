@@ -1,11 +1,11 @@
-//! The sites that a change of a namespace's objects may affect.
+//! Determines which sites a change to a namespace's objects may affect.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::{Inputs, Reach, Subject};
 
 use super::NamespaceInputs;
 
-/// The sites that some objects may affect, by their selectors before and after a change.
+/// The sites that a set of changed objects may affect, according to their selectors before and after the change.
 #[derive(Debug, Default)]
 pub struct Reaches<'a> {
     is_every: bool,
@@ -30,13 +30,12 @@ impl<'a> Reaches<'a> {
         reaches
     }
 
-    /// Returns whether the objects may affect a site. Otherwise, its resolution is equal before and after the
-    /// change.
+    /// Returns whether the change may affect a site. If not, its resolution is the same before and after.
     pub fn include(&self, site: &Inputs<'_>) -> bool {
         if self.is_every || self.some.is_empty() {
             return self.is_every;
         }
-        // Every object may matter to a site whose labels or spec are invalid.
+        // If the site's labels or spec are invalid, any object may affect it.
         let subject = Subject::of(site);
         subject.as_ref().is_none_or(|subject| self.some.iter().any(|reach| reach.includes(subject)))
     }

@@ -81,7 +81,7 @@ fn a_local_override_ends_when_the_site_says_so_and_not_by_a_clock() {
     put(&mut replica, Kind::SiteStatus, "store-17", json!({"status": {"expired": {"store-17.local": end}}}));
     assert_eq!(replicas(&replica), 2);
 
-    // An extension or a new write brings the override back, until the site reports its new end as passed.
+    // An extension or a new write reactivates the override until the site reports the new expiry time as passed.
     put(&mut replica, Kind::Site, "store-17", site("96h"));
     assert_eq!((replicas(&replica), ends(&replica).as_str()), (json!(9), "2026-11-26T14:00:00Z"));
     let mut sooner = spec.clone();

@@ -1,4 +1,4 @@
-//! The versions of apps that sites run or soon will. Nodes keep the content of these.
+//! Determines the app versions that sites run or soon will, whose content nodes must retain.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{NamespaceInputs, Object, SiteFacts};
 
-/// Apps, each with a version.
+/// A set of `(app, version)` pairs.
 type Versions = BTreeSet<(String, String)>;
 
 impl NamespaceInputs {
@@ -20,22 +20,22 @@ impl NamespaceInputs {
         self.releases.iter().map(|release| &release.written)
     }
 
-    /// Returns the apps whose sites wait for the content of a release.
+    /// Returns the apps with `waitForContent`, whose sites activate a release only once its content is downloaded.
     pub fn waiting_apps(&self) -> impl Iterator<Item = &str> {
         self.apps.iter().filter(|app| app.written["spec"]["waitForContent"] == true).map(|app| &*app.name)
     }
 
-    /// Returns the keys of the apps that ask for signatures.
+    /// Returns the trusted signing keys of each app that requires signatures.
     pub fn signing_keys(&self) -> impl Iterator<Item = (&str, Keys)> {
         self.apps.iter().filter_map(|app| Some((&*app.name, Keys::of(&app.written)?)))
     }
 
-    /// Returns each version that a channel, a rollout, a profile or an override names.
+    /// Returns every app version that a channel, rollout, profile or override references.
     pub fn named_versions(&self) -> Versions {
         let mut named = Versions::new();
         for app in &self.apps {
             let channels = app.root["spec"]["channels"].as_object().into_iter().flatten();
-            // The spec of a rollout's target is its version.
+            // For an app, the `spec` of a rollout target is the version string.
             let versions = channels.map(|(_, version)| version).chain(app.specs()).filter_map(Value::as_str);
             named.extend(versions.map(|version| (app.name.to_string(), version.to_owned())));
         }
@@ -66,7 +66,7 @@ impl NamespaceInputs {
     }
 }
 
-/// Returns the versions that the spec of a profile names, itself or by a channel.
+/// Returns the app versions that a profile spec references, directly or through a channel.
 pub(crate) fn versions_in(replica: &Replica, namespace: &str, spec: &Value) -> Result<Versions, StoreError> {
     let mut versions = Versions::new();
     for (app, entry) in entries(spec) {

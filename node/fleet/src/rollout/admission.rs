@@ -1,4 +1,4 @@
-//! The part of an edge in rollouts: it records which targets it takes up.
+//! The edge's part in rollouts: recording which rollout targets its site has activated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,23 +9,23 @@ use serde_json::Value;
 
 use crate::inputs::{NamespaceInputs, SiteFacts};
 
-/// Number of the newest moves that a site's status keeps, although this node sees none of them.
+/// Number of recent activations kept in a site's status even if this node cannot see their rollout steps.
 ///
-/// The profile of such a move may select the site again, or another node of the site may be further.
+/// The step's profile may select the site again, or another node of the site may be further ahead.
 const UNSEEN_MAX: u64 = 16;
 
-/// What rollouts mean for one resolution of a site.
+/// The effect of rollouts on one resolution of a site: newly activated targets, and rolled-back ones.
 #[derive(Debug, Clone, Default)]
 pub struct Admission {
     /// The new value of [`TAKEN_UP`](crate::site_reports::TAKEN_UP), if the resolution has a new target. The edge
     /// writes it before it applies the resolution.
     pub taken_up: Option<BTreeMap<String, u64>>,
-    /// Kind, name and target of each undone move.
+    /// Kind, name and target of each rollout step that has been undone.
     undone: Vec<(Kind, String, String)>,
 }
 
 impl Admission {
-    /// Reads the moves of the objects that may matter to a site.
+    /// Evaluates the rollout steps of the objects that may affect a site.
     pub fn of(inputs: &NamespaceInputs, site: &SiteFacts, resolution: &Resolution) -> Self {
         let mut taken_up = site.taken_up().clone();
         let next = taken_up.values().max().map_or(1, |last| last.saturating_add(1));
@@ -49,7 +49,7 @@ impl Admission {
         Self { taken_up: is_new.then_some(taken_up), undone }
     }
 
-    /// Returns whether the change between two configurations of an edge takes an undone target back.
+    /// Returns whether changing from `active` to `desired` rolls back the target of an undone rollout.
     pub fn undoes(&self, active: &Value, desired: &Value) -> bool {
         self.undone.iter().any(|(kind, name, to)| {
             let runs = |config: &Value| match kind {

@@ -1,4 +1,5 @@
-//! Writes of clients to rollouts, their subjects and releases. Clients write no status, so the node carries it over.
+//! Validates client writes to rollouts, their subjects and releases. Clients cannot write status, so it is carried over
+//! from the stored resource.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::replica::{Replica, View};
@@ -11,9 +12,9 @@ use super::programme::{PROMOTED_ALL, Programme};
 use super::record::{Phase, Rollout, driving};
 use crate::hubs;
 
-/// Gives a resource that is to replace `before` the status that hubs wrote.
+/// Copies the hub-written status of `before` into the `resource` that will replace it.
 ///
-/// Returns why the change does not go together with a rollout, if it does not.
+/// Returns a field error if the change conflicts with a rollout.
 pub fn keep_status(
     replica: &Replica,
     document: &Document,
@@ -26,7 +27,8 @@ pub fn keep_status(
     }
     let kept = before.filter(|before| before.resource["status"].is_object());
     let Some(before) = kept else {
-        // Older releases stored rollouts without effect. These have no status, and an upgrade must not start them.
+        // Older releases stored rollouts without running them. Those have no status, and must not start merely because
+        // of an upgrade.
         if document.kind() == Kind::Rollout
             && before.is_none_or(|before| before.resource["spec"] != resource["spec"])
         {
@@ -45,7 +47,8 @@ pub fn keep_status(
     }
 }
 
-/// A new base reaches all sites at once. It replaces rollouts that are over, and must wait for the others.
+/// Validates a write to a rollout's subject. A new base reaches all sites at once, so it supersedes ended rollouts and
+/// is rejected during active ones.
 fn of_subject(
     replica: &Replica,
     before: &View,
@@ -58,7 +61,7 @@ fn of_subject(
     {
         let slot = &moved.slot;
         match driving(replica, before.document.namespace(), &moves, slot)? {
-            // A manifest need not know the pin that the rollout has set.
+            // A manifest need not include the revision pin that the rollout has set.
             Some(_) if is_profile && wanted.written(slot).is_empty() => {
                 resource["spec"][REVISION_SLOT] = json!(moves.written(slot));
             }
@@ -90,7 +93,7 @@ fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
     if before["coordinator"] != spec["coordinator"] {
         spec["previousCoordinator"] = before["coordinator"].clone();
     }
-    // A manifest without a state must not resume a rollout that has stopped.
+    // Applying a manifest without `state` must not resume a stopped rollout.
     if let (None, Some(state)) = (spec.get("state"), before.get("state")) {
         spec["state"] = state.clone();
     }
@@ -114,7 +117,7 @@ fn of_rollout(rollout: &Rollout, spec: &mut Value) -> Option<FieldError> {
     }
 }
 
-/// A rollout that goes to an unknown hub would stand still without a word.
+/// Rejects an unknown hub as coordinator, because the rollout would stall silently.
 fn of_coordinator(replica: &Replica, before: &Value, spec: &Value) -> Result<Option<FieldError>, StoreError> {
     let hub = &spec["coordinator"];
     if *hub == before["coordinator"] || hubs::enrolled(replica)?.iter().any(|(name, _)| hub == name) {

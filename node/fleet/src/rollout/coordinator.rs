@@ -1,7 +1,7 @@
-//! The coordinator: decides from the reports of sites whether a rollout waits, goes on, stops or finishes.
+//! The rollout coordinator, which decides from site reports whether a rollout waits, advances, stops or finishes.
 //!
-//! It keeps only what it has watched itself, by a monotonic clock. After a restart, a takeover or a pause, the
-//! soak time therefore starts again.
+//! Its state is in memory only and uses a monotonic clock, so the soak time restarts after a restart, takeover or
+//! pause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,59 +12,60 @@ use super::programme::{PROMOTED_ALL, Programme};
 use super::sites::{Progress, Site};
 use super::step::{SKIPPED_MAX, Steps};
 
-/// Moves that earlier waves leave to the last one, for sites that disruption budgets hold back.
+/// Number of steps that earlier waves reserve for the last one, for sites held back by disruption budgets.
 const MOVES_RESERVED: usize = 16;
-/// Most characters of a site's own words in a message.
+/// Maximum number of characters of a site's failure message quoted in the rollout's status.
 const QUOTED_CHARS_MAX: usize = 160;
-/// Advice where only an operator can end a wait.
+/// Hint appended to messages about waits that only an operator can end.
 const PROMOTE_FULL: &str = "`rollout promote --full` moves all sites now";
 
-/// What one hub has watched of one rollout.
+/// One hub's in-memory state for coordinating one rollout.
 #[derive(Debug, Default)]
 pub struct Coordinator {
     step: Option<Step>,
-    /// Time since which this hub has had no link to the coordinating hub.
+    /// Time since which this hub has had no link to the coordinating hub, in monotonic milliseconds.
     unheard_since_ms: Option<u64>,
 }
 
-/// What happened since the last move.
+/// What the coordinator has observed since the rollout's last step.
 #[derive(Debug)]
 struct Step {
     moved: Move,
-    /// Sites that were admitted at the move and have not run the target yet. Later arrivals delay nothing.
+    /// Sites admitted at this step that do not run the target yet. Sites that join later do not delay the rollout.
     awaited: BTreeSet<String>,
     updating_since_ms: BTreeMap<String, u64>,
     soaks_since_ms: Option<u64>,
-    /// Sites that failed during the soak time, with the reason. They count even if they recover.
+    /// Failed sites with their reasons. A failure during the soak time counts even if the site recovers.
     failed: BTreeMap<String, String>,
 }
 
-/// What a rollout does next.
+/// The coordinator's decision on a rollout's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing moves.
+    /// Do nothing for now.
     Wait(Wait),
-    /// The hub writes this move.
+    /// Write this rollout step.
     Move(Box<Move>),
-    /// Too many sites failed. The hub writes this state and reason.
+    /// Too many sites have failed: set the rollout to this state, with this reason.
     Stop(State, String),
-    /// The target becomes the base.
+    /// Finish the rollout by making its target the new base.
     Finish,
 }
 
-/// Why nothing moves.
+/// Reason why a rollout is not advancing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wait {
-    /// The reason in one word.
+    /// Machine-readable reason in CamelCase, such as `Soaking`.
     pub reason: &'static str,
-    /// The explanation.
+    /// Human-readable explanation.
     pub message: String,
-    /// The remaining soak time.
+    /// Remaining soak time, in milliseconds.
     pub left_ms: Option<u64>,
 }
 
 impl Coordinator {
-    /// Decides on a rollout whose programme says Run. `sites` are those of the namespace, by rank.
+    /// Decides the next action for a rollout whose spec state is `Run`. `sites` are all sites of the namespace, sorted
+    /// by rank.
     pub fn decide(
         &mut self,
         programme: &Programme,
@@ -95,14 +96,15 @@ impl Coordinator {
         step.go_on(&Steps { programme, moved, sites }, now_ms).unwrap_or_else(Decision::Wait)
     }
 
-    /// Forgets what the hub has watched, because it does not coordinate a running rollout now.
+    /// Discards the observations, when this hub is not coordinating a running rollout.
     pub fn rest(&mut self) {
         self.step = None;
     }
 
-    /// Returns whether this hub takes the rollout over. `linked` names the other hubs that it has a link to.
+    /// Returns whether this hub should take over as coordinator. `linked` names the other hubs to which it is
+    /// connected.
     ///
-    /// Of the hubs that miss the coordinator, the first by name does.
+    /// Of the hubs that have lost contact with the coordinator, the first by name takes over.
     pub fn takes_over(
         &mut self,
         programme: &Programme,
@@ -115,7 +117,7 @@ impl Coordinator {
             return false;
         }
         let unheard_ms = now_ms - *self.unheard_since_ms.get_or_insert(now_ms);
-        // A coordinator that took over from this hub may be alive, with only their own link cut.
+        // A coordinator that replaced this hub may still be alive, with only the link between the two broken.
         let was_replaced = programme.previous_coordinator.as_deref() == Some(hub) && !linked.is_empty();
         let is_ahead =
             |other: &String| other.as_str() < hub && Some(other) != programme.previous_coordinator.as_ref();
@@ -136,7 +138,7 @@ impl Step {
         }
     }
 
-    /// Notes which sites have arrived, failed, or take too long.
+    /// Records which admitted sites have updated, failed or exceeded the progress deadline.
     fn watch(&mut self, programme: &Programme, admitted: &[&Site<'_>], now_ms: u64) {
         let mut failed = std::mem::take(&mut self.failed);
         let updating_since_ms = std::mem::take(&mut self.updating_since_ms);
@@ -204,7 +206,8 @@ impl Step {
         if wave < last { admit(steps, wave + 1) } else { finish(steps) }
     }
 
-    /// Waits for the sites of the last move. A promoted wave waits only for those that are at work.
+    /// Returns a wait while sites of the last step have not updated. A promoted wave waits only for sites that are
+    /// actively updating.
     fn await_sites(&self, steps: &Steps<'_>, is_promoted: bool) -> Result<(), Wait> {
         let is_open = |name: &str| self.awaited.contains(name) && !self.failed.contains_key(name);
         let open =
@@ -228,7 +231,8 @@ impl Step {
     }
 }
 
-/// Returns whether a connected site shows that the target works. A change may be the reason why sites are offline.
+/// Returns whether a connected site is running the target successfully. Offline sites prove nothing, because the change
+/// may have disconnected them.
 fn has_evidence(steps: &Steps<'_>, wave: usize) -> bool {
     let members = steps.members(&steps.programme.waves[wave]);
     let shows = |site: &Site<'_>| site.is_online && site.is_updated();
@@ -238,7 +242,7 @@ fn has_evidence(steps: &Steps<'_>, wave: usize) -> bool {
     members.into_iter().any(shows)
 }
 
-/// Admits another site if the few of a wave left before they took the target up. Otherwise the rollout waits.
+/// Admits another site if a wave's few sites went offline before activating the target. Otherwise the rollout waits.
 fn seek_evidence(steps: &Steps<'_>, wave: usize) -> Result<Decision, Wait> {
     let members = steps.members(&steps.programme.waves[wave]);
     let admitted = |moved: &Move| members.iter().filter(|site| site.is_admitted(moved)).count();
@@ -267,7 +271,7 @@ fn admit(steps: &Steps<'_>, wave: usize) -> Result<Decision, Wait> {
     steps.next(wave).map(|next| Decision::Move(Box::new(next))).ok_or_else(|| held_back(steps.moved))
 }
 
-/// A new base reaches every site. So the rollout finishes only if all remaining sites may go.
+/// Finishes the rollout only if all remaining sites may be updated, because a new base reaches every site at once.
 fn finish(steps: &Steps<'_>) -> Result<Decision, Wait> {
     let is_outside =
         |site: &&Site<'_>| !site.has_taken_up && !selects(steps.moved.selector.as_ref(), &site.subject);
@@ -288,7 +292,7 @@ fn held_back(moved: &Move) -> Wait {
 }
 
 impl Wait {
-    /// Makes a wait without a known end.
+    /// Creates a wait with no known end time.
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), left_ms: None }
     }

@@ -1,4 +1,4 @@
-//! The programme of a rollout: the spec of a `Rollout`, with its defaults.
+//! The parsed spec of a `Rollout`, with defaults.
 
 use driftless_core::name::{Document, Kind};
 use driftless_core::resolve::moves::{REVISION_SLOT, State};
@@ -6,19 +6,20 @@ use jiff::SignedDuration;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Value of `spec.promoted` that finishes a rollout at once. Names of waves have no capitals.
+/// Value of `spec.promoted` that finishes a rollout immediately. It cannot collide with a wave name, because those are
+/// lower case.
 pub const PROMOTED_ALL: &str = "All";
-/// Default time in which a connected site has to run the target.
+/// Default `progressDeadline`: the time within which a connected site must run the target, in milliseconds.
 const DEADLINE_MS: u64 = 10 * 60_000;
 
-/// What an operator asks of a rollout.
+/// The spec of a `Rollout`: its subject, waves, budgets and desired state.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Programme {
     pub(super) subject: Moved,
-    /// The hub that admits sites.
+    /// Name of the hub that coordinates the rollout.
     pub coordinator: String,
-    /// The hub that did so before a takeover.
+    /// Name of the hub that coordinated the rollout before a takeover.
     pub previous_coordinator: Option<String>,
     takeover_after: Option<Span>,
     progress_deadline: Option<Span>,
@@ -30,7 +31,7 @@ pub struct Programme {
     on_failure: String,
     pub(super) state: State,
     pub(super) promoted: String,
-    /// The operator's reason to begin although only one hub holds the content.
+    /// The operator's reason for starting although the target's content is under-replicated.
     pub(super) allow_under_replicated: Option<String>,
 }
 
@@ -69,7 +70,7 @@ pub(super) struct DisruptionBudget {
     pub(super) max_unavailable: Option<Portion>,
 }
 
-/// A number of sites, or a share of them.
+/// A number of sites, as an absolute count or a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Value")]
 pub(super) enum Portion {
@@ -83,7 +84,7 @@ pub(super) enum Portion {
 pub(super) struct Span(pub(super) u64);
 
 impl Programme {
-    /// Reads a spec. A further wave `rest` takes the sites that the last wave leaves out.
+    /// Parses a `Rollout`'s spec. Appends a wave named `rest` unless the last wave covers all remaining sites.
     pub fn read(spec: &Value) -> Result<Self, String> {
         let mut programme =
             Self::deserialize(spec).map_err(|error| format!("the spec is invalid: {error}"))?;
@@ -93,13 +94,13 @@ impl Programme {
         Ok(programme)
     }
 
-    /// Returns the profile or app that moves.
+    /// Returns the profile or app that is being rolled out.
     pub fn subject(&self, namespace: &str) -> Option<Document> {
         let kind = if self.subject.kind == "App" { Kind::App } else { Kind::Profile };
         Document::new(kind, namespace, &self.subject.name).ok()
     }
 
-    /// Returns the slot that moves.
+    /// Returns what the rollout changes in its subject: an app's channel name, or a profile's revision slot.
     pub fn slot(&self) -> &str {
         if self.subject.kind == "App" { &self.subject.channel } else { REVISION_SLOT }
     }
@@ -109,7 +110,7 @@ impl Programme {
         self.waves.iter().map(|wave| wave.name.as_str())
     }
 
-    /// Returns how many of the admitted sites may fail.
+    /// Returns the failure budget: how many of `admitted` sites may fail before the rollout stops.
     pub fn failures_max(&self, admitted: usize) -> usize {
         self.budget.max_failed.map_or(0, |portion| portion.rounded_down(admitted))
     }
@@ -147,7 +148,7 @@ impl Programme {
 }
 
 impl Wave {
-    /// Returns whether the wave takes all sites that it selects.
+    /// Returns whether the wave has no `upTo` limit, and so includes all sites that it selects.
     pub(super) fn is_unlimited(&self) -> bool {
         matches!(self.up_to, None | Some(Portion::Percent(100)))
     }
@@ -184,6 +185,6 @@ impl TryFrom<String> for Span {
 
     fn try_from(text: String) -> Result<Self, String> {
         let span = text.parse::<SignedDuration>().ok().and_then(|span| u64::try_from(span.as_millis()).ok());
-        span.map(Self).ok_or_else(|| format!("{text:?} is no duration such as 1h30m"))
+        span.map(Self).ok_or_else(|| format!("{text:?} is not a duration such as 1h30m"))
     }
 }

@@ -1,7 +1,7 @@
-//! A `Rollout` with its subject, as a replica holds them.
+//! Reads a `Rollout` together with its subject from a replica.
 //!
-//! The subject's move decides what sites run. The `Rollout` has the programme, and a status for people. Its phase
-//! follows from the move, and from times that hubs write once. So concurrent hubs come to an equal phase.
+//! The rollout step stored in the subject determines what sites run. The `Rollout` has the spec and a status for users.
+//! Its phase is derived from the step and from write-once timestamps, so hubs that act concurrently agree on it.
 
 mod begin;
 mod writes;
@@ -18,12 +18,12 @@ use super::programme::Programme;
 
 pub use writes::Writer;
 
-/// A rollout at one moment.
+/// A snapshot of a `Rollout` and its subject.
 #[derive(Debug, Clone)]
 pub struct Rollout {
-    /// The `Rollout`.
+    /// The `Rollout` resource.
     pub view: View,
-    /// Its spec. An invalid spec gives an empty programme.
+    /// The parsed spec, or the default if it is invalid.
     pub programme: Programme,
     /// The profile or app, if it exists.
     pub subject: Option<View>,
@@ -31,24 +31,24 @@ pub struct Rollout {
     invalid: Option<String>,
 }
 
-/// Where a rollout is in its life.
+/// Lifecycle phase of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Phase {
     /// The rollout has not begun.
     Pending,
-    /// The coordinator admits sites.
+    /// The coordinator is admitting sites.
     Running,
-    /// An operator or a spent budget has paused it.
+    /// Paused by an operator, or because the failure budget was exceeded.
     Paused,
-    /// It stands still because of a concurrent rollout or change.
+    /// Stalled by a concurrent rollout or a change of the base.
     Blocked,
-    /// Its target became the base.
+    /// Completed: the target has become the base.
     Finished,
-    /// It is over, and sites kept what they ran.
+    /// Ended early, with each site keeping what it was running.
     Aborted,
-    /// It is over, and sites returned.
+    /// Rolled back: sites have returned to the base.
     Undone,
-    /// A later change or the deletion of the subject has ended it.
+    /// Ended by a later change to the subject, or by its deletion.
     Superseded,
 }
 
@@ -58,7 +58,7 @@ impl Rollout {
         replica.get(document)?.map(|view| Self::of(replica, view)).transpose()
     }
 
-    /// Reads the subject of a `Rollout`.
+    /// Builds the snapshot for a `Rollout` view, reading its subject from the replica.
     pub fn of(replica: &Replica, view: View) -> Result<Self, StoreError> {
         let programme = Programme::read(&view.resource["spec"]);
         let invalid = programme.as_ref().err().cloned();
@@ -69,14 +69,15 @@ impl Rollout {
         Ok(Self { view, programme, subject, moves, invalid })
     }
 
-    /// Returns the rollout's move, while that can decide what sites run.
+    /// Returns the rollout's current step, as long as that can determine what sites run.
     pub fn moved(&self) -> Option<&Move> {
         self.moves.counting().find(|found| found.id == self.said("id"))
     }
 
-    /// Returns the move if the coordinator may go on with it.
+    /// Returns the current step if the coordinator may advance it.
     pub fn running(&self) -> Option<&Move> {
-        // An app and its rollout travel apart, so the move may know a later state than the programme.
+        // An app and its rollout replicate independently, so the step may reflect a newer generation of the spec than
+        // this replica has.
         self.moved().filter(|moved| self.phase() == Phase::Running && moved.generation <= self.generation())
     }
 
@@ -97,7 +98,7 @@ impl Rollout {
         }
     }
 
-    /// Returns why the rollout cannot begin or go on, whatever its sites report.
+    /// Returns why the rollout cannot start or continue, regardless of what its sites report.
     pub fn obstacle(&self, replica: &Replica) -> Result<Option<Wait>, StoreError> {
         Ok(match self.phase() {
             Phase::Pending => self.plan(replica)?.err(),
@@ -111,7 +112,7 @@ impl Rollout {
         self.programme.wave_names().take(self.moved()?.waves.len()).last()
     }
 
-    /// Returns a text of the status. It is empty if the status lacks the field.
+    /// Returns a string field of the rollout's status, or an empty string if it is missing.
     pub fn said(&self, field: &str) -> &str {
         self.status()[field].as_str().unwrap_or_default()
     }
@@ -150,13 +151,13 @@ impl Phase {
     /// The phases of rollouts that are not over.
     pub const OPEN: [Self; 4] = [Self::Pending, Self::Running, Self::Paused, Self::Blocked];
 
-    /// Returns whether the coordinator has nothing left to do.
+    /// Returns whether the phase is terminal.
     pub fn is_over(self) -> bool {
         !Self::OPEN.contains(&self)
     }
 }
 
-/// Returns the `Rollout` of a move that is under way in a slot. Moves of deleted rollouts have none.
+/// Returns the name of the `Rollout` that is in progress in `slot`. Steps whose `Rollout` was deleted are ignored.
 pub(super) fn driving(
     replica: &Replica,
     namespace: &str,

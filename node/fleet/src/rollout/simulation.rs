@@ -1,7 +1,7 @@
-//! A rollout over thousands of sites in virtual time, for tests and benchmarks.
+//! Simulates a rollout over thousands of sites in virtual time, for tests and benchmarks.
 //!
-//! Two hubs have real replicas, and run the real coordinator. Sites run the real admission on the profile that they
-//! last got. Their links, reports and hooks are modelled. Three sites make a store.
+//! Two hubs have real replicas and run the real coordinator. Sites run the real admission logic on the last profile
+//! that they received, while their links, reports and hooks are modelled. Each retail store consists of three sites.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,30 +18,31 @@ use serde_json::{Value, json};
 use super::{Coordinator, Decision, KNOWN, Phase, Progress, Rollout, Site, Writer};
 
 const HUBS: [&str; 2] = ["eu", "us"];
-/// Seconds from the cut until the first coordinator is killed, and until it is back with all links.
+/// Seconds from the start of the partition until the first coordinator is killed, and until it is back with all links
+/// restored.
 const KILLED_AFTER: u64 = 25;
 const HEALED_AFTER: u64 = 300;
-/// Seconds after which the dark sites return, and after which the run ends.
+/// Seconds after which the offline sites reconnect, and after which the simulation ends.
 const DAWN: u64 = 480;
 const END: u64 = 500;
 static NO_CLAIMS: BTreeMap<String, String> = BTreeMap::new();
 
-/// What happens in a run.
+/// Parameters of a simulated rollout.
 #[derive(Debug, Clone)]
 pub struct Scenario {
     /// The number of sites.
     pub sites: usize,
-    /// Sites that are offline throughout.
+    /// Share of sites, per thousand, that are offline until shortly before the end.
     pub dark_per_mille: u64,
-    /// Sites whose hook refuses the target.
+    /// Share of sites, per thousand, whose hook fails on the target.
     pub failing_per_mille: u64,
-    /// The step at which the regions are cut apart. The coordinator is killed soon after.
+    /// Rollout step at which the regions are partitioned. The coordinator is killed soon afterwards.
     pub cut_at_step: Option<u32>,
     /// The spec of the `Rollout`, without subject and coordinator.
     pub spec: Value,
 }
 
-/// What a run showed.
+/// Results of a simulated rollout.
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
     /// The phase at each hub.
@@ -50,19 +51,19 @@ pub struct Outcome {
     pub status: Value,
     /// Whether the other hub took over.
     pub was_taken_over: bool,
-    /// The most steps that a hub counted.
+    /// Highest number of steps counted by either hub.
     pub steps: u32,
-    /// Sites that took the target up while it moved.
+    /// Number of sites that activated the target during the rollout.
     pub touched: usize,
-    /// Those of them whose hook refused it.
+    /// Number of sites that activated the target and whose hook failed.
     pub failed: usize,
-    /// The most failed sites within reach of a hub when it went on.
+    /// Highest number of failed sites connected to a hub at a time when it advanced the rollout.
     pub failed_before_step: usize,
-    /// Sites that should run the target at the end, the dark ones too.
+    /// Number of sites, including offline ones, that should run the target at the end.
     pub at_target: usize,
-    /// Sites that left the target.
+    /// Number of times that a site went back from the target.
     pub returned: usize,
-    /// The most sites of one store that were down together.
+    /// Highest number of sites in one retail store that were down at the same time.
     pub down_in_store: usize,
 }
 
@@ -88,19 +89,20 @@ struct Hub {
     name: &'static str,
     replica: Replica<MemoryStore>,
     coordinator: Coordinator,
-    /// The last report of each site, and whether the hub hears it now.
+    /// The last report of each site, and whether the site is currently reachable from this hub.
     heard: Vec<(Arc<Report>, bool)>,
 }
 
 impl Scenario {
-    /// A tenth is dark, the release fails at 3 %, and regions and coordinator fail. A step has 5 % of the sites.
+    /// Creates a scenario in which 10 % of sites are offline, the release fails on 3 %, the regions are partitioned and
+    /// the coordinator dies. Each step admits 5 % of the sites.
     pub fn troubled(sites: usize, failures_max: usize) -> Self {
         let wave = |share| json!({"name": format!("to-{share}"), "upTo": format!("{share}%"), "maxConcurrent": sites / 20, "soak": "5s"});
         let spec = json!({"waves": ([10, 50, 100].map(wave)), "budget": {"maxFailed": failures_max}, "onFailure": "Rollback", "takeoverAfter": "10s"});
         Self { sites, dark_per_mille: 100, failing_per_mille: 30, cut_at_step: Some(3), spec }
     }
 
-    /// Runs the scenario. A seed determines the run.
+    /// Runs the scenario, deterministically for a given seed.
     pub fn run(&self, seed: u64) -> Result<Outcome, WriteError> {
         let mut random = Random::new(seed);
         let mut sites: Vec<Modelled> = (0..self.sites).map(|number| self.site(number, &mut random)).collect();
@@ -200,7 +202,7 @@ impl Scenario {
     }
 }
 
-/// Opens the replica of a hub that holds the fleet's events, and says that it knows rollouts.
+/// Opens a hub's replica with the fleet's events and a status that announces support for rollouts.
 pub(super) fn hub_replica(fleet: &Replica, name: &str, key: u16) -> Replica<MemoryStore> {
     let mut replica = open(MemoryStore::new(), key, key.into());
     carry(fleet, &mut replica);
@@ -239,7 +241,7 @@ impl Hub {
                 heard.clone().map(|(site, (report, is_online))| site.seen(report, *is_online)).collect();
             let decision = self.coordinator.decide(&rollout.programme, moved, &seen, now_ms);
             if matches!(decision, Decision::Move(_) | Decision::Finish) {
-                // This counts what is so at the sites, whatever they have reported.
+                // Count the sites' actual state, regardless of what they have reported.
                 let failed = heard
                     .filter(|(site, (_, is_online))| *is_online && site.fails && site.report.wants_target);
                 outcome.failed_before_step = outcome.failed_before_step.max(failed.count());
@@ -260,7 +262,8 @@ impl Modelled {
         )
     }
 
-    /// Resolves, and starts the hook after a change. Returns whether the site leaves the target.
+    /// Resolves the site and starts its hook if the result has changed. Returns whether the site goes back from the
+    /// target.
     fn act(&mut self, moves: &Moves, target: &str, now: u64, random: &mut Random) -> bool {
         if now < self.busy_until {
             return false;

@@ -1,4 +1,4 @@
-//! A site as a coordinator sees it.
+//! The coordinator's view of a site.
 
 use driftless_core::resolve::Subject;
 use driftless_core::resolve::moves::{Move, Rank, selects};
@@ -6,31 +6,33 @@ use serde_json::Value;
 
 use crate::site_reports::{HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, reports};
 
-/// A site of the rollout's namespace.
+/// The state of one site in a rollout's namespace, as the coordinator sees it.
 #[derive(Debug, Clone)]
 pub struct Site<'a> {
-    /// Its name and labels.
+    /// The site's name and labels, for matching selectors.
     pub subject: Subject<'a>,
-    /// Its place in the order of sites.
+    /// The site's position in the order in which rollouts admit sites.
     pub rank: Rank,
-    /// Whether it uses the moving profile or channel. Other sites only count for disruption budgets.
+    /// Whether the site uses the profile or channel being rolled out. Other sites count only towards disruption
+    /// budgets.
     pub is_affected: bool,
-    /// Whether a hub that the coordinator hears has a session with it.
+    /// Whether the site has a session with a hub that the coordinator can reach.
     pub is_online: bool,
-    /// Whether it reports that it took the target up.
+    /// Whether the site reports that it has activated the target.
     pub has_taken_up: bool,
-    /// How far it is with the configuration that it should run now.
+    /// The site's progress towards its current desired configuration.
     pub progress: Progress,
 }
 
-/// How far a site is with its desired configuration. Of several nodes, the latest variant counts.
+/// A site's progress towards its desired configuration. For a site with several nodes, the greatest (last declared)
+/// variant applies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Progress {
-    /// The site runs a release that knows no rollouts. It follows when the rollout finishes.
+    /// The site runs a Driftless release without rollout support, and updates only when the rollout finishes.
     Older,
-    /// The site runs the configuration, and its check passes.
+    /// The site runs the configuration and its health check passes.
     Healthy,
-    /// A hold freezes the site.
+    /// The site's configuration is frozen by a hold.
     Held,
     /// The site waits for its maintenance window.
     OutsideWindow,
@@ -54,12 +56,12 @@ impl Site<'_> {
         self.takes_part(moved) && (self.has_taken_up || moved.reaches(&self.subject))
     }
 
-    /// Returns whether the site last reported that it runs the target well.
+    /// Returns whether the site last reported that it runs the target and is healthy.
     pub fn is_updated(&self) -> bool {
         self.has_taken_up && self.progress == Progress::Healthy
     }
 
-    /// Returns why the site fails. An offline site never does.
+    /// Returns the site's failure message. An offline site never counts as failed.
     pub fn failure(&self) -> Option<&str> {
         match &self.progress {
             Progress::Failed(why) if self.is_online => Some(why),
@@ -69,10 +71,10 @@ impl Site<'_> {
 }
 
 impl Progress {
-    /// Judges the status of a `SiteStatus`. Returns `None` if no node of the site has reported.
+    /// Derives a site's progress from the status of its `SiteStatus`. Returns `None` if none of its nodes has reported.
     ///
-    /// `desired` is the hub's own resolution: a hash, or a failure. The site's own failure to resolve proves
-    /// nothing, because the site may still fetch an app.
+    /// `desired` is the hub's own resolution: a configuration hash, or an error. The site's own resolution errors are
+    /// ignored, because it may still be replicating an app.
     pub fn of(status: &Value, desired: Result<&str, &str>) -> Option<Self> {
         reports(status).map(|report| Self::of_node(&report, desired)).max()
     }
@@ -87,7 +89,7 @@ impl Progress {
             Err(why) => return Self::Failed(why.to_owned()),
             Ok(hash) => hash,
         };
-        // A site without a profile desires nothing, and keeps what it runs.
+        // A site without a profile has no desired configuration, and keeps what it runs.
         if report.field("desired")["configHash"] != hash && applied["reason"] != "NoProfile" {
             return Self::Updating;
         }

@@ -1,7 +1,7 @@
-//! One step of a rollout: the next threshold of a wave, within the disruption budgets.
+//! Computes a rollout's next step: the new rank threshold of a wave, within the disruption budgets.
 //!
-//! A threshold alone would have to stop at the first group with too many sites below it. Thousands of groups would
-//! then take hundreds of steps. So a step passes such sites, and names them as held back.
+//! A threshold alone would have to stop at the first group whose budget is exhausted, so thousands of groups would need
+//! hundreds of steps. A step therefore skips such sites and lists them as held back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,21 +11,22 @@ use super::MOVES_MAX;
 use super::programme::{DisruptionBudget, Programme, Wave};
 use super::sites::{Progress, Site};
 
-/// Most bytes of the names that a move holds back. A step ends before the site that does not fit.
+/// Maximum total size of the site names that a step lists as held back, in bytes. The step ends before the first site
+/// that does not fit.
 const HELD_BACK_BYTES_MAX: usize = 12 << 10;
-/// Most sites that a step adds to reach a connected one.
+/// Maximum number of extra sites that a step admits in order to include a connected one.
 pub(super) const SKIPPED_MAX: usize = 8;
 
-/// The steps that a rollout can take from its present state.
+/// Planner for the steps that a rollout can take from its current state.
 pub(super) struct Steps<'a> {
     pub(super) programme: &'a Programme,
     pub(super) moved: &'a Move,
-    /// All sites, by rank.
+    /// All sites of the namespace, sorted by rank.
     pub(super) sites: &'a [Site<'a>],
 }
 
 impl<'a> Steps<'a> {
-    /// Returns the move after one more step in a wave, or `None` if the step would change nothing.
+    /// Returns the rollout's state after one more step in `wave`, or `None` if the step would change nothing.
     pub(super) fn next(&self, wave: usize) -> Option<Move> {
         let planned = &self.programme.waves[wave];
         let mut next = self.moved.clone();
@@ -38,7 +39,7 @@ impl<'a> Steps<'a> {
             let is_new = |site: &&&Site<'_>| !self.moved.held_back.contains(site.subject.name());
             waiting.extend(members.iter().filter(is_new).filter(|site| !site.is_admitted(self.moved)));
         }
-        // Sites that joined make steps larger only if the rollout would otherwise run out of moves.
+        // Exceed `maxConcurrent` only if newly joined sites would otherwise make the rollout run out of steps.
         let mut places = size(planned, members.len()).max(waiting.len().div_ceil(self.spare(wave).max(1)));
         places = with_witness(&waiting, places);
         let mut room = Room::of(self);
@@ -69,7 +70,7 @@ impl<'a> Steps<'a> {
         })
     }
 
-    /// Returns a wave and the next one as they will be when they are whole.
+    /// Returns `wave` and the following wave as they will be once fully admitted.
     fn ahead(&self, wave: usize) -> Vec<Reached> {
         let whole = |planned: &Wave| Reached {
             selector: planned.selector.clone(),
@@ -79,7 +80,7 @@ impl<'a> Steps<'a> {
         self.programme.waves.iter().skip(wave).take(2).map(whole).collect()
     }
 
-    /// Returns the number of steps that each wave still needs, without disruption budgets.
+    /// Returns the number of steps that each wave still needs, ignoring disruption budgets.
     pub(super) fn needed(&self) -> Vec<usize> {
         let mut earlier = BTreeSet::new();
         let needed = self.programme.waves.iter().map(|wave| {
@@ -91,17 +92,17 @@ impl<'a> Steps<'a> {
         needed.collect()
     }
 
-    /// Returns the number of moves that later waves and the finish leave to a wave.
+    /// Returns the number of steps available to `wave`, after reserving those for later waves and the finish.
     pub(super) fn spare(&self, wave: usize) -> usize {
         self.left().saturating_sub(self.needed().into_iter().skip(wave + 1).sum())
     }
 
-    /// Returns the number of moves that are left before the finish.
+    /// Returns the number of steps left before the finish.
     pub(super) fn left(&self) -> usize {
         (MOVES_MAX - 1).saturating_sub(self.moved.steps) as usize
     }
 
-    /// Returns whether the budgets let all remaining sites go at once.
+    /// Returns whether the disruption budgets allow all remaining sites to update at once.
     pub(super) fn rest_fits(&self) -> bool {
         let mut room = Room::of(self);
         let mut rest = self.sites.iter().filter(|site| site.is_affected && !site.is_admitted(self.moved));
@@ -137,17 +138,19 @@ fn size(wave: &Wave, members: usize) -> usize {
     wave.max_concurrent.map_or(members, |portion| portion.rounded_up(members)).max(1)
 }
 
-/// Extends a number of first sites, so that one of them can try the target now. A lone canary may be offline.
+/// Increases `count` so that the first `count` sites include one that can try the target now, because a lone canary may
+/// be offline.
 fn with_witness(sites: &[&Site<'_>], count: usize) -> usize {
     let mut near = sites.iter().take(count.saturating_add(SKIPPED_MAX));
     near.position(|site| site.is_online && site.progress != Progress::Held)
         .map_or(count, |at| count.max(at + 1))
 }
 
-/// A budget by its place in the programme, and the values of its labels.
+/// Identifies a disruption group: the budget's index in the spec, and the values of its `groupBy` labels.
 type Group<'a> = (usize, Vec<&'a str>);
 
-/// The number of further sites that may go down in each group. It is negative in a group that lacks sites.
+/// Number of additional sites that may go down in each disruption group. It is negative if a group is already below its
+/// minimum.
 struct Room<'a> {
     budgets: &'a [DisruptionBudget],
     groups: BTreeMap<Group<'a>, isize>,
@@ -176,10 +179,10 @@ impl<'a> Room<'a> {
         Self { budgets, groups: room.collect() }
     }
 
-    /// Lets a site go down, if each of its groups allows that.
+    /// Reserves a disruption for a site if all its groups allow it, and returns whether they did.
     ///
-    /// A failing site always may, since the change may mend it. An offline site may be at work, so the others
-    /// must suffice.
+    /// A failing site is always allowed, because the change may fix it. An offline site may still be in service, so the
+    /// remaining sites must satisfy the budget without it.
     fn take(&mut self, site: &'a Site<'a>) -> bool {
         let cost = isize::from(is_up(site));
         if site.failure().is_none() && groups(self.budgets, site).any(|group| self.groups[&group] < cost) {
@@ -196,7 +199,7 @@ fn is_up(site: &Site<'_>) -> bool {
     site.is_online && !matches!(site.progress, Progress::Updating | Progress::Failed(_))
 }
 
-/// Returns the groups of a site. A budget does not cover sites that lack one of its labels.
+/// Returns a site's disruption groups. A budget does not cover sites that lack one of its labels.
 fn groups<'a>(budgets: &'a [DisruptionBudget], site: &'a Site<'a>) -> impl Iterator<Item = Group<'a>> {
     budgets.iter().enumerate().filter_map(|(index, budget)| {
         Some((index, budget.group_by.iter().map(|key| site.subject.label(key)).collect::<Option<_>>()?))

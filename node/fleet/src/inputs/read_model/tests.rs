@@ -1,4 +1,4 @@
-//! Compares a read model that follows a replica with one that is built from scratch.
+//! Compares an incrementally updated read model with one built from scratch.
 
 #![allow(clippy::unwrap_used)]
 
@@ -44,7 +44,7 @@ fn what_is_kept_is_what_would_be_collected() {
                 replica.write(Write::new(document, ChangeRequest::Delete, "mia", NOW_MS)).unwrap();
             }
         }
-        // Staged writes count before the commit, as for a later write in one turn of the owner.
+        // Staged writes are visible before the commit, as a later write in the same group commit requires.
         let now = kept.of(&replica, "acme").unwrap();
         let collected = NamespaceInputs::collect(&replica, "acme", &mut Pins::default()).unwrap();
         assert!(now.is_same(&collected) && !now.is_same(&last), "{kind} {name}");
@@ -68,13 +68,13 @@ fn a_model_that_follows_equals_one_from_scratch() {
     }
 }
 
-/// Everything that follows one replica.
+/// The derived state that tracks one replica in the test.
 #[derive(Default)]
 struct Readers {
     model: ReadModel,
     relevant: Relevant,
     follower: Follower,
-    /// The resources that the follower's reader knows.
+    /// The resources as tracked through a change cursor.
     resources: BTreeMap<Document, Arc<Value>>,
 }
 
@@ -91,8 +91,8 @@ fn a_day(random: &mut Random) {
                 replica.commit().unwrap();
             }
             1 | 2 => {
-                // An opened replica lists no earlier changes. Readers of a node that restarts know nothing. Others
-                // lack a change, as after too many of them.
+                // A reopened replica lists no earlier changes. Readers either start empty, as after a restart, or have
+                // missed a change, as after falling too far behind.
                 let seen = replica.position();
                 while replica.position() == seen {
                     write(&mut replica, random);
@@ -148,7 +148,7 @@ fn write(replica: &mut Replica, random: &mut Random) {
         change = ChangeRequest::Put(resource);
     }
     let document = Document::new(kind, namespace, &name).unwrap();
-    // A hub may not write what a site says, and cannot delete what does not exist.
+    // Errors are expected: a hub may not write a site's status or delete a missing document.
     let _ = replica.write(Write::new(document, change, "mia", NOW_MS));
 }
 
@@ -177,7 +177,7 @@ impl Readers {
         self.follow(replica);
     }
 
-    /// Updates the known resources by the follower's news.
+    /// Updates the tracked resources from the change cursor.
     fn follow(&mut self, replica: &Replica) {
         let every = || {
             let kinds = [Kind::Site, Kind::SiteStatus, Kind::Profile, Kind::Override, Kind::App];

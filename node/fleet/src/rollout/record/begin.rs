@@ -1,4 +1,4 @@
-//! The start of a rollout: what it moves from and to, or why it cannot begin.
+//! Starting a rollout: determines its base and target, or why it cannot start.
 
 use driftless_content::release::Release;
 use driftless_core::capability::Capability;
@@ -15,16 +15,16 @@ use crate::hubs::capabilities::{lacking, other_hubs};
 use crate::inputs::{spec_at, versions_in};
 use crate::rollout::coordinator::Wait;
 
-/// Most aborted rollouts whose targets sites still run, for each subject.
+/// Maximum number of aborted rollouts per subject whose targets sites may still be running.
 const ABORTED_MAX: usize = 16;
 
-/// The first move of a rollout, and the specs to archive for it.
+/// The first step of a rollout, and the profile specs to archive for it.
 pub(super) struct Plan {
     pub(super) moved: Move,
     pub(super) specs: Vec<Value>,
 }
 
-/// The outer error is that of the store. The inner one is the reason to wait.
+/// Result of planning a rollout: the outer error is a store failure, and the inner one a reason to wait.
 type Planned<T> = Result<Result<T, Wait>, StoreError>;
 
 impl Rollout {
@@ -64,15 +64,17 @@ impl Rollout {
             let way = "wait, or give a reason with --allow-under-replicated (spec.allowUnderReplicated)";
             return refused(hubs::content::UNDER_REPLICATED, format!("{why}; {way}"));
         }
-        // Two hubs that begin one rollout with equal ends make one move.
+        // Derive the id deterministically, so that two hubs that start the same rollout with the same base and target
+        // create the same step.
         let id = blake3::hash(format!("{} {from} {to}", self.view.resource["metadata"]["uid"]).as_bytes());
         let moved = Move { id: short(&id.to_hex()).to_owned(), from, to, ..self.new_move() };
         Ok(Ok(Plan { moved, specs }))
     }
 
-    /// Returns why a new release is refused: an unfinished rollout began with other content for its version.
+    /// Returns a reason to reject a new release if an unfinished rollout started with different content for its
+    /// version.
     ///
-    /// A rollout names a version. Its later waves would get content that the earlier waves never tested.
+    /// A rollout refers to a version, so its later waves would otherwise get content that earlier waves never tested.
     pub fn replaced_target(
         replica: &Replica,
         document: &Document,
@@ -94,7 +96,7 @@ impl Rollout {
         Ok(None)
     }
 
-    /// Returns whether the rollout has begun, and moves sites to this version of an app.
+    /// Returns whether the rollout has started and moves sites to this app version.
     fn brings(&self, replica: &Replica, target: &(String, String)) -> Result<bool, StoreError> {
         let Some((subject, moved)) = self.subject.as_ref().zip(self.moved()) else { return Ok(false) };
         if subject.document.kind() == Kind::App {
@@ -107,7 +109,7 @@ impl Rollout {
         Ok(names(&moved.to)? && !names(&moved.from)?)
     }
 
-    /// Returns a move of this rollout that admits no site, with the ends that the status names.
+    /// Creates a step for this rollout that admits no sites, with the base and target from its status.
     pub(super) fn new_move(&self) -> Move {
         Move {
             rollout: self.view.document.name().to_owned(),
@@ -148,7 +150,8 @@ impl Rollout {
         Ok(Some(Wait::new(reason, message)))
     }
 
-    /// Returns which new release of the target has too few copies, unless the operator accepts that.
+    /// Returns a message if a release that the target introduces is under-replicated, unless the operator has allowed
+    /// that.
     fn under_replicated(
         &self,
         replica: &Replica,
@@ -221,13 +224,13 @@ fn restores(replica: &Replica, document: &Document, new: &Release) -> Result<boo
     Ok(of_version.is_empty() || of_version.iter().any(|release| release.is_same_as(new)))
 }
 
-/// Returns a release as it is, or as it was before its deletion.
+/// Returns a release's current state or, if it has been deleted, its last state before that.
 fn last_state(replica: &Replica, document: &Document) -> Result<Option<Release>, StoreError> {
     if let Some(view) = replica.get(document)? {
         return Ok(Release::read(&view.resource));
     }
     let history = replica.history(document)?;
-    // A checkpoint may have replaced the history. Nothing is known of the content then.
+    // If the history has been compacted into a checkpoint, the earlier content is unknown.
     let mut past = history.iter().rev().filter_map(|entry| before(&history, &entry.event.id()).ok()?);
     Ok(past.find_map(|past| Release::read(&past.view(document)?.resource)))
 }

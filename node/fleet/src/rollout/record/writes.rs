@@ -1,4 +1,4 @@
-//! The writes of a hub for a rollout. The caller commits them together.
+//! The writes that a hub makes for a rollout. The caller commits them together.
 
 use std::collections::BTreeSet;
 
@@ -15,25 +15,28 @@ use super::{Phase, Rollout};
 use crate::inputs::archive;
 use crate::rollout::coordinator::Decision;
 
-/// Most undone moves that a subject keeps when a rollout begins. Each wins over a finish that arrives later.
+/// Maximum number of undone steps that a subject retains when a rollout starts. They are kept so that an undo wins over
+/// a finish that arrives later.
 const UNDONE_MAX: usize = 8;
 
-/// A hub that writes.
+/// Context for a hub's writes to rollouts and their subjects.
 pub struct Writer<'a> {
-    /// Its replica.
+    /// The hub's replica.
     pub replica: &'a mut Replica,
-    /// Its name.
+    /// The hub's name.
     pub hub: &'a str,
-    /// The author for the history.
+    /// Attribution recorded in each event's `by` field.
     pub by: &'a str,
-    /// The wall clock, in milliseconds since 1970.
+    /// Wall-clock time, in Unix milliseconds.
     pub now_ms: u64,
 }
 
 impl Writer<'_> {
-    /// Writes what follows from a `Rollout` alone. It writes nothing if all is done.
+    /// Reconciles a rollout's step and status with its spec, independently of site reports. Writes nothing if they
+    /// already agree.
     ///
-    /// Every hub pauses, aborts and undoes, since the coordinator may be away. Only the coordinator begins.
+    /// Any hub may pause, abort or undo, because the coordinator may be unreachable. Only the coordinator starts a
+    /// rollout.
     pub fn follow(&mut self, document: &Document) -> Result<(), WriteError> {
         let Some(rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
         let wanted = rollout.programme.state;
@@ -75,7 +78,8 @@ impl Writer<'_> {
         if is_coordinator { self.settle(document) } else { Ok(()) }
     }
 
-    /// Carries out a decision on a rollout. It does nothing if the rollout or its subject has changed since.
+    /// Executes the coordinator's decision. Does nothing if the rollout or its subject has changed since `rollout` was
+    /// read.
     pub fn carry_out(&mut self, rollout: &Rollout, decision: &Decision) -> Result<(), WriteError> {
         let document = &rollout.view.document;
         let versions =
@@ -117,13 +121,14 @@ impl Writer<'_> {
         self.patch(&rollout.view.document, patch, &format!("hub {previous} does not answer"))
     }
 
-    /// Archives both ends, pins the base, and writes a move that admits no site yet. Returns the status.
+    /// Starts a rollout: archives the base and target revisions, pins the base, and writes a step that admits no sites
+    /// yet. Returns the new status.
     fn begin(&mut self, rollout: &Rollout, Plan { moved, specs }: Plan) -> Result<Value, WriteError> {
         let mut all = vec![moved.clone()];
         let (undone, others): (Vec<Move>, _) =
             rollout.moves.counting().cloned().partition(|found| found.state == State::Undo);
         all.extend(undone.into_iter().take(UNDONE_MAX));
-        // A move that is under way in this slot has lost its `Rollout`.
+        // Abort any step still in progress in this slot, because its `Rollout` has been deleted.
         all.extend(
             others
                 .into_iter()
@@ -143,12 +148,12 @@ impl Writer<'_> {
         )
     }
 
-    /// Writes the archives of these specs, and deletes those that no move needs.
+    /// Archives these profile specs, and deletes the archives that no rollout step needs.
     fn archive(&mut self, profile: &Document, specs: &[Value], moves: &[Move]) -> Result<(), WriteError> {
         for spec in specs {
             let Some(name) = archive::name(profile, &revision(spec)) else { continue };
             match self.write(&name, ChangeRequest::Create(archive::packed(spec)), "archived for a rollout") {
-                // Sites find a revision without an archive in the history.
+                // A missing archive is harmless, because sites then find the revision in the history.
                 Ok(()) | Err(WriteError::AlreadyExists(_) | WriteError::Invalid { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -170,7 +175,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Gives a move the state of the programme.
+    /// Pauses, aborts or undoes a step, according to the state in the rollout's spec.
     fn stop(&mut self, rollout: &Rollout, moved: Move) -> Result<(), WriteError> {
         let state = rollout.programme.state;
         let is_finished = rollout.moves.written(&moved.slot) == moved.to;
@@ -183,7 +188,8 @@ impl Writer<'_> {
         self.write_moves(rollout, &with(rollout, moved), patch, what)
     }
 
-    /// Makes `all` the moves of the subject, in one event with `patch`. Unchanged rollouts keep their registers.
+    /// Replaces the subject's rollout steps with `all`, in the same event as `patch`. Registers of unchanged rollouts
+    /// are not rewritten.
     fn write_moves(
         &mut self,
         rollout: &Rollout,
@@ -211,7 +217,7 @@ impl Writer<'_> {
         self.patch(&subject.document, patch, &format!("rollout {}: {what}", rollout.view.document.name()))
     }
 
-    /// Writes these fields of the status, with the phase that follows from them.
+    /// Merges these fields into the rollout's status, along with the resulting phase and conditions.
     fn describe(&mut self, document: &Document, mut status: Value) -> Result<(), WriteError> {
         let Some(mut rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
         if !rollout.status().is_object() {
@@ -239,7 +245,7 @@ impl Writer<'_> {
         self.patch(document, json!({"status": status}), "")
     }
 
-    /// Confirms concurrent writes of hubs to a status. Readers join them, so they need no operator.
+    /// Resolves conflicts from concurrent status writes by hubs. Readers merge such writes, so no operator is needed.
     fn settle(&mut self, document: &Document) -> Result<(), WriteError> {
         let Some(rollout) = Rollout::read(self.replica, document)? else { return Ok(()) };
         let own = format!("/status/moves/{}/", document.name());
@@ -249,7 +255,7 @@ impl Writer<'_> {
                 conflicts.into_iter().map(|found| found.path).filter(|path| path.starts_with("/status/"));
             let (moves, others): (Vec<String>, _) =
                 paths.partition(|path| path.starts_with("/status/moves/"));
-            // A hub must not write the register of another one, which may hold an undo by now.
+            // Never write another hub's register, which may by now contain an undo.
             if let Some(moved) = rollout.moved().filter(|_| moves.iter().any(|path| path.starts_with(&own))) {
                 let joined = Move { hubs: BTreeSet::new(), ..moved.clone() };
                 self.write_moves(&rollout, &with(&rollout, joined), json!({}), "hubs wrote apart")?;
@@ -274,7 +280,7 @@ impl Writer<'_> {
     }
 }
 
-/// Returns the moves of the subject, with this one in place of its earlier state.
+/// Returns the subject's rollout steps, with `moved` replacing its earlier version.
 fn with(rollout: &Rollout, moved: Move) -> Vec<Move> {
     let mut all: Vec<Move> =
         rollout.moves.all().iter().filter(|other| other.id != moved.id).cloned().collect();
@@ -282,7 +288,7 @@ fn with(rollout: &Rollout, moved: Move) -> Vec<Move> {
     all
 }
 
-/// Returns a move that is over. It admits no further site, so it needs no waves.
+/// Returns a step in a terminal state. It admits no more sites, so its waves are dropped.
 fn ended(moved: Move, state: State) -> Move {
     Move { state, waves: vec![], held_back: BTreeSet::new(), ..moved }
 }

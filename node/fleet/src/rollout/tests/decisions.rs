@@ -1,4 +1,4 @@
-//! The coordinator's rules, one at a time.
+//! Tests of the coordinator's individual rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! Real replicas of three hubs and four sites, which hear of each other in any order.
+//! Rollout tests with real replicas of three hubs and four sites, which replicate in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -201,7 +201,7 @@ impl Fleet {
         }
     }
 
-    /// Writes as a client does. Returns whether the hub takes the change.
+    /// Writes as a client would, and returns whether the hub accepted the change.
     fn patch(&mut self, hub: usize, kind: Kind, name: &str, patch: Value) -> bool {
         let document = named(kind, name);
         let replica = &mut self.hubs[hub];
@@ -292,7 +292,7 @@ impl Fleet {
         }
     }
 
-    /// A site hears a hub, resolves as an edge does, and reports.
+    /// Replicates from a hub to a site, which then resolves as an edge would and reports its status.
     fn visit(&mut self, site: usize, hub: usize) {
         let Edge { replica, relevant, ran } = &mut self.edges[site];
         carry(&self.hubs[hub], replica);
