@@ -108,7 +108,7 @@ pub enum AccessError {
     /// An operator revoked the token.
     #[error("the bearer token was revoked")]
     Revoked,
-    /// The token is valid only at other nodes.
+    /// The token is restricted to a different kind of node.
     #[error("the bearer token is valid at {} only, and this node is none of them", .0.name())]
     NotHere(NodeKind),
 }

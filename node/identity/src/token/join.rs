@@ -147,7 +147,7 @@ pub enum TokenError {
         "token expired {seconds} seconds ago: create a new one with `driftless token create` on hub {hub}"
     )]
     Expired {
-        /// Seconds since the end of its validity.
+        /// Seconds since the token expired.
         seconds: u64,
         /// Name of the hub that minted the token.
         hub: String,
