@@ -1,4 +1,4 @@
-//! Nodes that start, stop, and lose their links.
+//! End-to-end tests of nodes that start, stop and lose their links.
 
 mod bundles;
 mod catching_up;

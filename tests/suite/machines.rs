@@ -1,4 +1,4 @@
-//! The machines and disks below nodes: their failures, and what a write asks of them.
+//! Failures of the machines and disks under nodes, and the system cost of a write.
 
 mod clocks;
 mod costs;

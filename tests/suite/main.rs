@@ -1,7 +1,7 @@
-//! One binary for the tests that span several crates.
+//! The single test binary for all tests that span several crates.
 //!
-//! `rig` starts real processes: hubs and edges with their own data directories, on QUIC, TLS and sled. Each test file
-//! covers one topic. `tidy` checks the rules of the source tree.
+//! `rig` starts real processes: hubs and edges with their own data directories, using QUIC, TLS and sled. Each test
+//! module covers one topic. `tidy` checks the rules of the source tree.
 #![allow(clippy::unwrap_used)]
 
 mod access;

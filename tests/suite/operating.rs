@@ -1,4 +1,4 @@
-//! The tasks of operators.
+//! End-to-end tests of operators' everyday tasks.
 
 mod bad_input;
 mod commands;

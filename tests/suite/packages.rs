@@ -1,4 +1,4 @@
-//! Builds each package from the binary under test, and uses it as an operator does.
+//! Builds each package from the binary under test, and uses it as an operator would.
 
 mod chart;
 #[cfg(target_os = "linux")]
@@ -28,7 +28,7 @@ fn the_image_runs_a_hub_and_an_edge_without_root() {
     }
 }
 
-/// Runs a script of these tests. Its mounts and processes end with it.
+/// Runs one of these tests' scripts in its own namespaces, so that its mounts and processes end with it.
 fn isolated(script: &str) -> Outcome {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("unshare");

@@ -1,10 +1,10 @@
-//! A fleet of real processes.
+//! Test harness that runs a fleet of real processes.
 //!
-//! Dropping a [`Fleet`] ends its processes and removes their directories, also after a panic. If the test's process
-//! dies, its nodes lose their standard input and end by themselves.
+//! Dropping a [`TestFleet`] kills its processes and removes their directories, even after a panic. If the test process
+//! dies, its nodes see their standard input close and exit by themselves.
 //!
-//! Nodes get their QUIC ports from the system at the first start, and keep them. The tests do not sleep for a fixed
-//! time to let something happen. They poll each condition up to a deadline.
+//! Nodes get a free QUIC port at their first start, and keep it. Tests never sleep for a fixed time to let something
+//! happen; they poll each condition up to a deadline.
 
 mod binary;
 mod cli;
@@ -31,26 +31,26 @@ pub(crate) use node::{Node, failed_start, pass, start_and_kill, start_unheard};
 pub(crate) use place::{Cable, Place};
 pub(crate) use tls::{answer_of, as_operator, connect, shake_hands};
 
-/// Longest wait for any condition. The generous limit only delays failing tests.
+/// Timeout for any condition. It is generous, because it only delays failing tests.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-/// Pause between two checks of a condition.
+/// Interval at which conditions are polled.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// The nodes of one fleet, with a directory for them.
+/// A fleet of hub and edge processes, with a temporary directory for their data.
 pub(crate) struct Fleet {
     nodes: Vec<Node>,
-    /// The places of nodes that do not run on this machine's loopback.
+    /// Hosts of the nodes that do not use the default one, by node name.
     places: BTreeMap<String, Place>,
     dir: TempDir,
 }
 
 impl Fleet {
-    /// Makes a fleet with one hub, `hub-eu`, which creates it.
+    /// Starts a new fleet with one hub, `hub-eu`.
     pub(crate) fn new() -> Self {
         Self::at(BTreeMap::new())
     }
 
-    /// Makes a fleet with one hub. Later nodes run at the given places.
+    /// Starts a new fleet with one hub, `hub-eu`. Nodes named in `hosts` run on the given hosts, even if added later.
     pub(crate) fn at(places: BTreeMap<&str, Place>) -> Self {
         let places = places.into_iter().map(|(node, place)| (node.to_owned(), place)).collect();
         let mut fleet = Self { nodes: vec![], places, dir: tempfile::tempdir().unwrap() };
@@ -58,14 +58,14 @@ impl Fleet {
         fleet
     }
 
-    /// Makes a fleet with two connected hubs: `hub-eu` and `hub-us`.
+    /// Starts a new fleet with two connected hubs, `hub-eu` and `hub-us`.
     pub(crate) fn of_two_regions() -> Self {
         let mut fleet = Self::new();
         fleet.hub("hub-us", "us");
         fleet
     }
 
-    /// Adds a hub that joins the fleet with a token of the first hub.
+    /// Adds a hub that joins with a token from the first hub.
     pub(crate) fn hub(&mut self, name: &str, region: &str) -> &mut Node {
         let token = self.token(&["--role", "hub", "--region", region]);
         self.add_hub(name, region, Some(token))
@@ -78,19 +78,19 @@ impl Fleet {
         self.start(name, arguments)
     }
 
-    /// Adds an edge with a new site of class `store`. The site gets the region of the hub that the edge joins.
+    /// Adds an edge for a new site labelled `class=store`. The site gets the region of the hub that the edge joins.
     pub(crate) fn edge(&mut self, hub: &str, site: &str) -> &mut Node {
         let token = self.token_of(hub, &["--role", "edge", "--site", site, "--label", "class=store"]);
         self.edge_with(site, &token)
     }
 
-    /// Adds an edge that joins with this token, and waits until it knows of its enrolment.
+    /// Adds an edge that joins with this token, and waits until it has received its enrolment.
     pub(crate) fn edge_with(&mut self, site: &str, token: &Path) -> &mut Node {
         self.newcomer(site, token);
         self.enrolled(site, site, "n1")
     }
 
-    /// Adds an edge with further arguments, and waits until it knows of its enrolment.
+    /// Adds an edge with extra command-line arguments, and waits until it has received its enrolment.
     pub(crate) fn edge_told(&mut self, hub: &str, site: &str, more: &[&str]) -> &mut Node {
         let token = self.token_of(hub, &["--role", "edge", "--site", site]);
         let mut told = joining(Some(token));
@@ -99,7 +99,7 @@ impl Fleet {
         self.enrolled(site, site, "n1")
     }
 
-    /// Adds another node to an existing site, as a peer of the first. Its name is `<site>.<node>`.
+    /// Adds another node to an existing site, as a peer of the first. It is named `<site>.<node>`.
     pub(crate) fn edge_beside(&mut self, hub: &str, site: &str, node: &str) -> &mut Node {
         let token = self.token_of(hub, &["--role", "edge", "--site", site]);
         let mut more = joining(Some(token));
@@ -109,7 +109,7 @@ impl Fleet {
         self.enrolled(&name, site, node)
     }
 
-    /// Waits until an edge knows of its enrolment. Its earlier writes would have no effect.
+    /// Waits until an edge has received its own enrolment. Writes before that would have no effect.
     fn enrolled(&mut self, name: &str, site: &str, node: &str) -> &mut Node {
         let own = format!("member/{site}.{node}");
         let within = format!("{}s", DEADLINE.as_secs());
@@ -117,12 +117,12 @@ impl Fleet {
         self.node(name)
     }
 
-    /// Adds an edge that joins with this token, without waiting for news of its enrolment.
+    /// Adds an edge that joins with this token, without waiting for it to receive its enrolment.
     pub(crate) fn newcomer(&mut self, site: &str, token: &Path) -> &mut Node {
         self.start_edge(site, "n1", joining(Some(token.to_path_buf())))
     }
 
-    /// Replaces an edge by a new machine that joins with this token.
+    /// Replaces an edge with a new machine that has an empty data directory and joins with this token.
     pub(crate) fn replace(&mut self, site: &str, token: &Path) -> &mut Node {
         self.nodes.retain(|node| node.name != site);
         std::fs::remove_dir_all(self.path(site)).unwrap();
@@ -135,7 +135,7 @@ impl Fleet {
         start_and_kill(&self.path(site), &["edge", "--node", "n1", "--join", &token], after);
     }
 
-    /// Adds an edge with an existing data directory.
+    /// Adds an edge that uses an existing data directory.
     pub(crate) fn edge_again(&mut self, name: &str) -> &mut Node {
         self.start_edge(name, "n1", vec![])
     }
@@ -157,12 +157,12 @@ impl Fleet {
         self.places.get(node).cloned().unwrap_or_default()
     }
 
-    /// Writes a token of the first hub to a file, and returns its path.
+    /// Creates a token at the first hub, writes it to a file, and returns the file's path.
     pub(crate) fn token(&self, arguments: &[&str]) -> PathBuf {
         self.token_of("hub-eu", arguments)
     }
 
-    /// Writes a token of a hub to a file, and returns its path.
+    /// Creates a token at `hub`, writes it to a file, and returns the file's path.
     pub(crate) fn token_of(&self, hub: &str, arguments: &[&str]) -> PathBuf {
         let created = self.cli(hub, &[&["token", "create"], arguments].concat()).ok();
         let (file, path) =
@@ -172,7 +172,7 @@ impl Fleet {
         path
     }
 
-    /// Returns a path in the fleet's directory. A node's name leads to its data directory.
+    /// Returns a path in the fleet's directory. For a node's name, this is its data directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -182,7 +182,7 @@ impl Fleet {
         self.path(&format!("{site}.rendered"))
     }
 
-    /// Writes a file and returns its path.
+    /// Writes a file in the fleet's directory, and returns its path.
     pub(crate) fn file(&self, name: &str, text: &str) -> String {
         let path = self.path(name);
         std::fs::write(&path, text).unwrap();
@@ -194,27 +194,27 @@ impl Fleet {
         self.nodes.iter_mut().find(|node| node.name == name).unwrap_or_else(|| panic!("no node {name}"))
     }
 
-    /// Runs the command line with a node's data directory, at the node's place.
+    /// Runs the CLI with a node's data directory, on the node's host.
     pub(crate) fn cli(&self, node: &str, arguments: &[&str]) -> Outcome {
         self.cli_with(node, arguments, "")
     }
 
-    /// Applies a manifest.
+    /// Runs `driftless apply` at a node with this manifest.
     pub(crate) fn apply(&self, node: &str, manifest: &str) -> Outcome {
         self.cli_with(node, &["apply", "-f", "-"], manifest)
     }
 
-    /// Runs the command line with a node's data directory and standard input.
+    /// Runs the CLI with a node's data directory, passing `input` on standard input.
     pub(crate) fn cli_with(&self, node: &str, arguments: &[&str], input: &str) -> Outcome {
         Outcome::at(&self.place(node), &self.path(node), arguments, input)
     }
 
-    /// Runs a command with `-o json`, and returns its output.
+    /// Runs a CLI command with `-o json`, asserts that it succeeds, and returns the parsed output.
     pub(crate) fn json(&self, node: &str, arguments: &[&str]) -> Value {
         self.cli(node, &[arguments, &["-o", "json"]].concat()).ok().json()
     }
 
-    /// Waits with `driftless wait` until a field of a resource has this value.
+    /// Waits with `driftless wait` until the field `path` of the resource `name` has this value at `node`.
     pub(crate) fn shows(&self, node: &str, name: &str, path: &str, value: &str) {
         let until = format!("--for=jsonpath={{{path}}}={value}");
         let deadline = format!("{}s", DEADLINE.as_secs());
@@ -223,13 +223,14 @@ impl Fleet {
         self.cli(node, &["wait", name, &until, "--timeout", &deadline]).ok();
     }
 
-    /// Changes the machine of [`MACHINE`] at site `store-01`.
+    /// Sets the CPU capacity of the machine in [`MACHINE`], at site `store-01`.
     pub(crate) fn set_cpu(&self, cpu: &str) {
         let change = format!(r#"{{"spec":{{"capacity":{{"cpu":"{cpu}"}}}}}}"#);
         self.cli("store-01", &["patch", "machine", "store-01.till-1", "-p", &change]).ok();
     }
 
-    /// Allows people at site `store-01` to make [`LOCAL_OVERRIDE`], and waits until the site knows.
+    /// Allows users at site `store-01` to create [`LOCAL_OVERRIDE`], and waits until the site has received that
+    /// setting.
     pub(crate) fn allow_local_override(&self, hub: &str) {
         let allowed = r#"{"spec":{"localOverride":{"allow":true,"paths":["pos.mode"]}}}"#;
         self.cli(hub, &["patch", "site/store-01", "-p", allowed]).ok();
@@ -247,12 +248,12 @@ impl Fleet {
         });
     }
 
-    /// Ends all cuts of a node.
+    /// Heals all cut links of a node.
     pub(crate) fn heal(&self, node: &str) {
         self.cli(node, &["peers", "heal", "--all"]).ok();
     }
 
-    /// Waits until the digests of all nodes agree where their interests are equal.
+    /// Waits until these nodes have converged: their digests match in every scope that they share.
     pub(crate) fn agree(&self, nodes: &[&str]) {
         let urls: Vec<String> = nodes.iter().map(|name| self.url(name)).collect();
         let within = format!("{}s", DEADLINE.as_secs());
@@ -261,7 +262,7 @@ impl Fleet {
         self.cli(nodes[0], &arguments).ok();
     }
 
-    /// Returns whether these nodes hold different data now.
+    /// Returns whether these nodes currently store different data.
     pub(crate) fn differ(&self, nodes: &[&str]) -> bool {
         let urls: Vec<String> = nodes.iter().map(|name| self.url(name)).collect();
         let mut arguments = vec!["verify", "--all", "--peers"];
@@ -275,17 +276,17 @@ impl Fleet {
     }
 }
 
-/// Polls until a condition holds. It fails with the reason at the deadline.
+/// Polls until `condition` is true, and panics with `reason` at the deadline.
 #[track_caller]
 pub(crate) fn until(reason: &str, mut is_so: impl FnMut() -> bool) {
     let ends = now() + DEADLINE;
     while !is_so() {
-        assert!(now() < ends, "in {} s not so: {reason}", DEADLINE.as_secs());
+        assert!(now() < ends, "timed out after {} s waiting until {reason}", DEADLINE.as_secs());
         pause();
     }
 }
 
-/// Polls until a condition holds, and returns the time that this took.
+/// Polls until `condition` is true, and returns how long that took.
 #[track_caller]
 pub(crate) fn time_until(reason: &str, is_so: impl FnMut() -> bool) -> Duration {
     let begun = now();
@@ -303,7 +304,7 @@ fn pause() {
     std::thread::sleep(LOOK_AGAIN_AFTER);
 }
 
-/// Copies a data directory, as a copy of the disk would.
+/// Recursively copies a data directory, to simulate cloning a disk.
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {

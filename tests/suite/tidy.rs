@@ -1,4 +1,4 @@
-//! Rules of the source tree.
+//! Lints for the source tree: layering, file sizes, documented dependencies and links.
 
 mod imports;
 
@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use imports::Imports;
 
-/// Longest source file, in lines.
+/// Maximum length of a source file, in lines.
 const LINES_MAX: usize = 600;
-/// Most modules side by side.
+/// Maximum number of sibling modules in one directory.
 const SIBLINGS_MAX: usize = 15;
 
 #[test]
@@ -102,7 +102,7 @@ fn files_are_short() {
 fn folders_are_not_crowded() {
     let mut folders = BTreeMap::<PathBuf, BTreeSet<PathBuf>>::new();
     for file in sources() {
-        // A module is a file, a folder, or both under one name. A crate's root file is none of its modules.
+        // A module is a file, a directory, or both with the same name. A crate's root file does not count.
         let path = file.with_extension("");
         let path =
             if path.ends_with("lib") || path.ends_with("main") { path.parent().unwrap() } else { &path };
@@ -140,7 +140,8 @@ fn nothing_is_left_to_do_and_nothing_is_unbounded() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// Messages may be reworded in any release, so code acts on codes and types. This finds searches for a literal phrase.
+/// Messages may be reworded in any release, so code must act on codes and types. This test finds searches for a literal
+/// phrase.
 #[test]
 fn no_code_matches_the_text_of_a_message() {
     let foreign_or_legacy = [
@@ -148,7 +149,7 @@ fn no_code_matches_the_text_of_a_message() {
         "-----END PUBLIC KEY-----",
         "PRIVATE KEY BLOCK",
         "Max open files",
-        // Kubernetes has no reason that tells a missing kind from a missing object.
+        // Kubernetes has no status reason that distinguishes a missing kind from a missing object.
         "could not find the requested resource",
         // Hubs before 0.3.0.
         "its selector matches no site",
@@ -199,7 +200,7 @@ fn links_in_documents_lead_somewhere() {
     assert!(broken.is_empty(), "links that lead nowhere:\n{}", broken.join("\n"));
 }
 
-/// Whether a line of code names a crate, as a word of its own.
+/// Returns whether a line of code mentions a crate as a whole word.
 fn imports(code: &str, word: &str) -> bool {
     code.match_indices(word).any(|(at, _)| {
         let before = code[..at].chars().next_back();
@@ -209,17 +210,17 @@ fn imports(code: &str, word: &str) -> bool {
     })
 }
 
-/// Whether a place in a line is within quotes.
+/// Returns whether byte offset `at` of a line is inside a string literal.
 fn in_text(code: &str, at: usize) -> bool {
     code[..at].matches('"').count() % 2 == 1
 }
 
-/// Targets of `[text](target)`.
+/// Returns the targets of all Markdown links, `[text](target)`.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     text.match_indices("](").filter_map(|(at, _)| text[at + 2..].split([')', '\n']).next())
 }
 
-/// The name and the source folder of every crate.
+/// Returns the name and source directory of every crate.
 fn crates() -> Vec<(String, PathBuf)> {
     let manifest = read(&root().join("Cargo.toml"));
     let dependencies = manifest.lines().filter_map(|line| line.split_once(" = { path = \""));

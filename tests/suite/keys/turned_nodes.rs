@@ -1,11 +1,11 @@
-//! A stolen edge, a malicious hub and a copied data directory. The operator follows `docs/SECURITY.md`. Afterwards
-//! none of the three can read or write anything new.
+//! Recovery from a stolen edge, a malicious hub and a copied data directory. After the operator has followed
+//! `docs/SECURITY.md`, none of the three can read or write anything new.
 
 use std::process::Command;
 
 use crate::rig::{Fleet, MACHINE, Outcome, copy_dir, driftless, until};
 
-/// The nodes of the three malicious parties.
+/// The three compromised nodes.
 const TURNED: [&str; 3] = ["store-17", "hub-us", "copy"];
 /// The honest nodes.
 const HONEST: [&str; 3] = ["hub-eu", "store-16", "store-18"];
@@ -23,7 +23,7 @@ fn a_bad_node_reads_and_writes_nothing_new_once_the_operator_has_followed_the_pa
     for node in HONEST.iter().chain(&["store-17", "hub-us"]) {
         until(&format!("{node} has the first profile"), || has(&fleet, node, "before"));
     }
-    // The malicious hub keeps its site, and stops all traffic from the other hub.
+    // The malicious hub keeps its site connected, and blocks all traffic from the other hub.
     fleet.cli("hub-us", &["peers", "cut", "hub-eu"]).ok();
     let eve = fleet.cli("hub-us", &["kubeconfig", "--user", "eve", "--role", "admin"]).ok().stdout;
     let eve = fleet.file("eve.kubeconfig", &eve);
@@ -50,7 +50,7 @@ fn a_bad_node_reads_and_writes_nothing_new_once_the_operator_has_followed_the_pa
     fleet.cli("store-16", &["peers", "heal", "--all"]).ok();
 
     for node in TURNED {
-        // A node that heard of its revocation may refuse the write. An accepted write stays on that node.
+        // A node that knows of its revocation may reject the write. If it accepts, the write must not spread.
         profile(&fleet, node, &format!("by-{node}"));
         fleet.apply(node, &MACHINE.replace("store-01", if node == "store-17" { node } else { "store-18" }));
     }
@@ -73,7 +73,7 @@ fn a_bad_node_reads_and_writes_nothing_new_once_the_operator_has_followed_the_pa
     });
 }
 
-/// Returns the commands of the page, grouped by malicious party.
+/// Returns the recovery commands from `docs/SECURITY.md`, grouped by compromised node.
 fn steps() -> [Vec<String>; 3] {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/SECURITY.md")).unwrap();
     let (_, steps) = page.split_once("### Step by step").unwrap();
@@ -83,7 +83,7 @@ fn steps() -> [Vec<String>; 3] {
     blocks.try_into().unwrap()
 }
 
-/// Runs a line of the page in a shell, at a node.
+/// Runs one documented command line in a shell, against a node.
 fn follow(fleet: &Fleet, node: &str, line: &str) {
     let script = format!("driftless() {{ \"$BINARY\" --data-dir {node} \"$@\"; }}\n{line}");
     let mut shell = Command::new("sh");

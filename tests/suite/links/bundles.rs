@@ -1,4 +1,4 @@
-//! People carry files to and from sites without a network.
+//! Offline replication by bundle files, carried to and from sites without a network.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use driftless_sync::sim::random::Random;
 
 use crate::rig::{Fleet, MACHINE, PROFILE, until};
 
-/// Returns a hub and two joined stores. All links are cut.
+/// Returns a fleet with a hub and two enrolled sites, with all links cut.
 fn cut_off() -> Fleet {
     let mut fleet = Fleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
@@ -18,7 +18,7 @@ fn cut_off() -> Fleet {
     fleet
 }
 
-/// Exports a bundle at one node, and returns the file.
+/// Exports a bundle at one node, and returns the file's path.
 fn export(fleet: &Fleet, from: &str, to: &str, file: &str) -> String {
     let path = fleet.path(file).display().to_string();
     let mut arguments = vec!["bundle", "export", "-o", &path];
@@ -29,7 +29,7 @@ fn export(fleet: &Fleet, from: &str, to: &str, file: &str) -> String {
     path
 }
 
-/// Carries bundles in both directions between a store and the hub.
+/// Transfers bundles in both directions between a site and the hub.
 fn exchange(fleet: &Fleet, store: &str) {
     for (from, to) in [(store, "hub-eu"), ("hub-eu", store)] {
         let file = export(fleet, from, to, "exchanged.bundle");
@@ -55,7 +55,7 @@ fn bundles_alone_keep_two_sites_converged() {
         let file = export(&fleet, from, to, &format!("{number}.bundle"));
         let known = carried.entry((from.to_owned(), to.to_owned())).or_default();
         known.push(file);
-        // A fifth of the files are lost. Some of the others are old, and some are carried twice.
+        // A fifth of the files are lost. Some of the rest are stale, and some are delivered twice.
         let at = match random.below(10) {
             0 | 1 => continue,
             2 | 3 => random.below(known.len() as u64) as usize,
@@ -66,8 +66,7 @@ fn bundles_alone_keep_two_sites_converged() {
         }
     }
     for store in ["store-01", "store-02"] {
-        // A site writes a report of the changes that it has applied. A single exchange can therefore end one event
-        // behind.
+        // A site writes a status report for the changes that it applies, so a single exchange can end one event behind.
         until("the site and the hub hold the same", || {
             exchange(&fleet, store);
             !fleet.differ(&["hub-eu", store])
@@ -103,8 +102,7 @@ fn writes_that_arrive_by_hand_and_then_over_a_link_are_there_once() {
     assert!((500..510).contains(&events), "only what the hub had not acknowledged: {inspected}");
     let said = fleet.cli("hub-eu", &["bundle", "import", &file]).ok().stdout;
     assert!(said.starts_with(&format!("{events} events taken, 0 were here already")), "{said}");
-    // The hub keeps receipts across a restart. The next bundle for the store therefore has only the hub's new
-    // address.
+    // The hub persists receipts across a restart, so the next bundle for the site contains only the hub's new address.
     fleet.node("hub-eu").stop();
     fleet.node("hub-eu").restart();
     fleet.cut("hub-eu");
@@ -112,7 +110,7 @@ fn writes_that_arrive_by_hand_and_then_over_a_link_are_there_once() {
     let inspected = fleet.json("hub-eu", &["bundle", "inspect", &back]);
     assert!(inspected["events"].as_u64().unwrap() <= 1, "{inspected}");
     fleet.cli("store-01", &["bundle", "import", &back]).ok();
-    // The link returns.
+    // Restore the link.
     fleet.heal("hub-eu");
     fleet.heal("store-01");
     fleet.agree(&["hub-eu", "store-01"]);
@@ -141,7 +139,7 @@ fn a_file_that_is_not_right_says_so_and_does_no_harm() {
     flipped[good.len() - 30] ^= 1;
     import(&flipped, &["damaged"]);
     import(b"something else", &["this is no bundle"]);
-    // Another site accepts the shared scopes, and nothing of the first site. It applies none of it.
+    // Another site accepts the shared scopes but nothing of the first site's, and applies none of it.
     let other = fleet.cli("store-02", &["bundle", "import", &file]).refused(1, &["not applied"]);
     assert!(
         other.stderr.contains("Left out") && other.stderr.contains("sites/default/store-01"),
@@ -153,7 +151,7 @@ fn a_file_that_is_not_right_says_so_and_does_no_harm() {
     foreign
         .cli("hub-eu", &["bundle", "import", &file])
         .refused(1, &["is of the fleet", "the node took none of its events"]);
-    // The command reads standard input, and refuses an empty file. The complete file still works afterwards.
+    // The command reads standard input, and rejects an empty file. The complete file still works afterwards.
     let command = fleet.cli_with("store-01", &["bundle", "inspect", "-"], "");
     command.refused(1, &["cut off"]);
     fleet.cli("store-01", &["bundle", "import", &file]).ok();
@@ -161,7 +159,7 @@ fn a_file_that_is_not_right_says_so_and_does_no_harm() {
     fleet.cli("hub-eu", &["bundle", "export"]).refused(1, &["name it"]);
     fleet.cli("hub-eu", &["bundle", "export", "--site", "nowhere"]).refused(1, &["not found"]);
     fleet.cli("store-01", &["bundle", "export", "--site", "store-02"]).refused(1, &["at a hub"]);
-    // A store that lost its disk lacks events that the hub believes it holds. The import names a way out.
+    // A site that lost its disk lacks events that the hub believes it has. The import suggests a remedy.
     let short = export(&fleet, "hub-eu", "store-01", "short.bundle");
     fleet.node("store-01").kill();
     std::fs::remove_dir_all(fleet.path("store-01").join("store")).unwrap();

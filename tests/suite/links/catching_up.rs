@@ -1,4 +1,4 @@
-//! A site that returns applies no prefix of its backlog.
+//! A site that is catching up never applies a partial backlog.
 
 use driftless_core::store::{Batch, DiskOptions, DiskStore, Store};
 use driftless_sync::sim::random::Random;
@@ -158,7 +158,7 @@ fn unconfirmed_changes_of_a_lost_hub_stall_no_other_rollout_and_their_hold_count
     assert_eq!(serde_json::from_slice::<Value>(&held).unwrap()["values"], json!({"v": "old", "w": 1}));
 }
 
-/// Returns a hub and a site whose hook has logged this value of `v`.
+/// Returns a fleet with a hub and a site whose hook has been run with `v` set to `value`.
 fn store_that_runs(value: &str) -> Fleet {
     let mut fleet = Fleet::new();
     set(&fleet, value);
@@ -203,7 +203,7 @@ fn resource(kind: &str, name: &str, spec: Value) -> String {
         .to_string()
 }
 
-/// Returns the successive values of `v` that the hook got.
+/// Returns the successive values of `v` that were passed to the hook.
 fn seen(fleet: &Fleet) -> Vec<String> {
     let log = std::fs::read_to_string(fleet.path("seen")).unwrap();
     let mut values: Vec<String> = log.lines().map(str::to_owned).collect();
@@ -215,7 +215,7 @@ fn config(fleet: &Fleet) -> Value {
     serde_json::from_slice(&std::fs::read(fleet.rendered("store-01").join("config.json")).unwrap()).unwrap()
 }
 
-/// Returns the reason of a condition of the site as a node shows it, or null.
+/// Returns the reason of one of the site's conditions as seen at `node`, or null.
 fn reason(fleet: &Fleet, node: &str, kind: &str) -> Value {
     let site = fleet.json(node, &["get", "site/store-01"]);
     let mut conditions = site["status"]["conditions"].as_array().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! Several hubs in several regions. Edges connect to an available hub, and return to their own region's.
+//! Several hubs in several regions. Edges fail over to an available hub, and return to one in their own region.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Hubs and edges as processes. They join, and each restarts and answers without the others.
+//! Hubs and edges as processes: they join, and each can restart and serve without the others.
 
 use crate::rig::{Fleet, LOCAL_OVERRIDE, MACHINE, PROFILE};
 
@@ -30,7 +30,7 @@ fn each_node_comes_back_alone_after_sigkill() {
         } else {
             fleet.cli(node, &["label", "site/store-01", &format!("seen-by={node}"), "--overwrite"]).ok();
         }
-        // The node stops, so that the next one also runs alone.
+        // Kill the node again, so that the next one also runs alone.
         fleet.node(node).kill();
     }
     for node in nodes {
@@ -68,7 +68,7 @@ fn sigterm_ends_a_node_in_good_order() {
 fn an_edge_refuses_writes_until_its_enrolment_arrives() {
     let mut fleet = Fleet::new();
     let token = fleet.token(&["--role", "edge", "--site", "store-01"]);
-    // A hub that refuses sessions still enrols edges. The edge does not hear of its enrolment.
+    // A hub that blocks sync sessions still enrols edges, so the edge never receives its enrolment event.
     fleet.cut("hub-eu");
     fleet.newcomer("store-01", &token);
     fleet.cli("store-01", &["get", "member/store-01.n1"]).refused(1, &["NotFound"]);
@@ -81,7 +81,7 @@ fn an_edge_refuses_writes_until_its_enrolment_arrives() {
         assert_eq!(fleet.curl("store-01", "GET", "/readyz", "").unwrap(), (200, "ok".to_owned()));
     }
     fleet.heal("hub-eu");
-    // The command line retries as the answer asks, so the user need not wait.
+    // The CLI retries as the response asks, so the user need not wait.
     fleet.apply("store-01", MACHINE).ok();
     fleet.agree(&["hub-eu", "store-01"]);
 }

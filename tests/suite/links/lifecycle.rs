@@ -1,4 +1,4 @@
-//! Nodes start and stop. The tests check how soon the others notice, and what they report meanwhile.
+//! Nodes start and stop. The tests check how quickly the others notice, and what they report meanwhile.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::rig::{Fleet, PROFILE, pass, time_until, until};
 
 const REPLICAS: &str = ".spec.values.pos.replicas";
-/// The default number of edges, and of kills of their hub. `DRIFTLESS_EDGES` and `DRIFTLESS_KILLS` replace them.
+/// Default number of edges, and of kills of their hub. `DRIFTLESS_EDGES` and `DRIFTLESS_KILLS` override them.
 const EDGES: (usize, usize) = (4, 1);
 
 fn states(fleet: &Fleet, node: &str) -> Vec<(String, String, u64)> {
@@ -47,7 +47,7 @@ fn all_sites_are_in_sync_seconds_after_their_hub_was_killed_and_started() {
     until("all sites are in sync", || all_in_sync(&fleet));
     let mut took: Vec<Duration> = (0..kills)
         .map(|kill| {
-            // After a shorter session, an edge waits longer before each new dial, because the hub might keep failing.
+            // After a short session an edge backs off before redialling, because the hub might be crash-looping.
             if kill > 0 {
                 pass(Duration::from_secs(11));
             }
@@ -93,7 +93,7 @@ fn a_stopped_hub_lags_and_a_killed_one_is_no_copy() {
     until("it has caught up", || is_level(&fleet, "hub-eu", "hub-us"));
     fleet.node("hub-us").kill();
     fleet.node("hub-us").restart();
-    // The dead session has ended, without a false report of a copied node.
+    // The dead session ends without a false report of a cloned node.
     until("one session is left", || {
         assert_eq!(conditions(&fleet, "hub-eu"), serde_json::json!([]));
         is_level(&fleet, "hub-eu", "hub-us")
@@ -148,7 +148,7 @@ fn a_fleet_of_processes_is_well_after_whatever_happened_to_it() {
     }
 }
 
-/// Returns a node's conditions without `NotDurable`, which it rightly reports where temporary files are in memory.
+/// Returns a node's conditions except `NotDurable`, which it correctly reports if temporary files are on tmpfs.
 fn conditions(fleet: &Fleet, node: &str) -> Value {
     let status = fleet.json(node, &["status"]);
     status["conditions"]

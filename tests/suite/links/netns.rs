@@ -1,7 +1,7 @@
-//! A partition below all programs: the link itself is down.
+//! A real network partition, in which the link itself is down.
 //!
-//! A hub and an edge run in separate network namespaces, with one virtual cable between them. The test needs root and
-//! iproute2. Without the right to make namespaces, it reports that it is skipped, and passes.
+//! A hub and an edge run in separate network namespaces connected by a veth pair. The test needs root and iproute2.
+//! Without permission to create namespaces, it reports that it is skipped, and passes.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ fn both_sides_of_an_unplugged_cable_go_on_and_are_the_same_when_it_is_back() {
         Err(why) => return skipped("netns", &why),
     };
     let places: BTreeMap<&str, Place> = NODES.into_iter().zip(cable.ends()).collect();
-    // The fleet is declared after the cable, so that its processes end before their namespaces.
+    // Declared after the veth pair, so that the fleet's processes end before their namespaces are removed.
     let mut fleet = Fleet::at(places);
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
@@ -31,7 +31,7 @@ fn both_sides_of_an_unplugged_cable_go_on_and_are_the_same_when_it_is_back() {
         .cli("hub-eu", &["patch", "profile", "store-base", "-p", r#"{"spec":{"values":{"from-hub":1}}}"#])
         .ok();
     fleet.apply("store-01", MACHINE).ok();
-    // The edge restarts while the cable is unplugged, and must dial its next session later.
+    // The edge restarts while the link is down, and must dial a new session later.
     fleet.node("store-01").kill();
     fleet.node("store-01").restart();
     fleet.apply("store-01", LOCAL_OVERRIDE).ok();
@@ -47,8 +47,8 @@ fn both_sides_of_an_unplugged_cable_go_on_and_are_the_same_when_it_is_back() {
     }
 }
 
-/// Returns whether the hub has equal digests for all scopes of the edge. Each node is queried on its own side of the
-/// cable.
+/// Returns whether the hub's digests match the edge's for all of the edge's scopes. Each node is queried from its own
+/// namespace.
 fn hold_the_same(fleet: &Fleet) -> bool {
     let [hub, edge] = NODES.map(|node| fleet.cli(node, &["get", "--raw", "/v1/digest"]).ok().json());
     let scopes = edge["scopes"].as_object().unwrap();

@@ -1,4 +1,4 @@
-//! Hubs and an edge keep working while they are cut off from each other. They converge once they reconnect.
+//! Hubs and an edge keep working while partitioned from each other, and converge once they reconnect.
 
 use serde_json::Value;
 
@@ -45,7 +45,7 @@ fn a_frozen_hub_catches_up() {
     }
 }
 
-/// Returns two hubs and an edge that hold one profile, without any sessions.
+/// Returns two hubs and an edge that share one profile, with all links cut.
 fn cut_off() -> Fleet {
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
@@ -65,7 +65,7 @@ fn the_hubs_write(fleet: &Fleet) {
     patch(fleet, "hub-us", r#"{"spec":{"values":{"from-us":1}}}"#);
     patch(fleet, "hub-eu", r#"{"spec":{"values":{"pos":{"replicas":3}}}}"#);
     patch(fleet, "hub-us", r#"{"spec":{"values":{"pos":{"replicas":5}}}}"#);
-    // One side deletes a whole branch, and the other sets a field in it.
+    // One side deletes a whole subtree, and the other sets a field in it.
     patch(fleet, "hub-eu", r#"{"spec":{"values":{"pos":{"limits":null}}}}"#);
     patch(fleet, "hub-us", r#"{"spec":{"values":{"pos":{"limits":{"memory":512}}}}}"#);
 }
@@ -109,7 +109,7 @@ fn the_same_field_has_one_winner_and_the_loser_is_listed(fleet: &Fleet) {
     let lines = fleet.cli("hub-eu", &["conflicts", "list"]).ok().stdout;
     let line = lines.lines().find(|line| line.contains("pos.replicas")).unwrap();
     assert!(line.contains("user/admin") && line.contains(loser["time"].as_str().unwrap()), "{line}");
-    // A write that has seen both values ends the conflict on every node.
+    // A write that has seen both values resolves the conflict on every node.
     patch(fleet, "hub-us", r#"{"spec":{"values":{"pos":{"replicas":4}}}}"#);
     until("the conflict is settled on the other hub", || {
         !fleet.cli("hub-eu", &["conflicts", "list"]).ok().stdout.contains("pos.replicas")

@@ -1,4 +1,4 @@
-//! Presence: every hub reports when each site was last heard, and how recent this information is.
+//! Presence: every hub reports when each site was last seen, and how fresh that information is.
 
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ fn reports_at_a_hub_that_is_cut_off_get_no_younger() {
         presence(&fleet, "hub-us")["asOf"].is_string()
     });
     let told = presence(&fleet, "hub-us");
-    // The other side keeps running, and this hub hears nothing of it.
+    // The other side keeps running, but this hub receives nothing from it.
     let later = now() + Duration::from_secs(2);
     until("time passes", || now() > later);
     assert_eq!(presence(&fleet, "hub-us"), told);

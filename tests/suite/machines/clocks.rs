@@ -1,4 +1,4 @@
-//! Long absences and wrong clocks. Debian's `faketime` sets the clocks of real nodes and of the command line.
+//! Long disconnections and wrong clocks. Debian's `faketime` sets the clocks of real nodes and of the CLI.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::rig::{Fleet, MACHINE, Outcome, PROFILE, Place, time_until, until};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// The clock of some nodes, as a difference from the real time.
+/// A fake clock shared by some nodes, set as an offset from real time.
 struct Clock(TempDir);
 
 impl Clock {
@@ -39,13 +39,13 @@ fn set_replicas(fleet: &Fleet, replicas: u64) {
     fleet.cli("hub-eu", &["patch", "profile/store-base", "-p", &patch]).ok();
 }
 
-/// Returns whether a node has written these replicas to its files.
+/// Returns whether a node's rendered configuration has this number of replicas.
 fn runs(fleet: &Fleet, node: &str, replicas: u64) -> bool {
     let text = std::fs::read_to_string(fleet.rendered(node).join("config.json")).unwrap_or_default();
     serde_json::from_str::<Value>(&text).is_ok_and(|config| config["values"]["pos"]["replicas"] == replicas)
 }
 
-/// Makes a kubeconfig for the edge `store-01` with an access token.
+/// Creates a kubeconfig for the edge `store-01` with an access token that is valid for `lasts`.
 fn program(fleet: &Fleet, name: &str, lasts: &str) -> String {
     let token = fleet.token(&["--user", name, "--role", "viewer", "--ttl", lasts]);
     let config = fleet.cli("store-01", &["kubeconfig", "--token", &format!("@{}", token.display())]).ok();
@@ -65,13 +65,13 @@ fn a_site_serves_its_people_through_400_days_without_a_hub_and_is_in_sync_soon_a
         .map(|(name, lasts)| program(&fleet, name, lasts));
     let first_url = fleet.url("store-01");
     let reads = |fleet: &Fleet, config: &str| {
-        // Each start takes another port.
+        // The API port changes with each start.
         let config = fleet.file("program", &config.replace(&first_url, &fleet.url("store-01")));
         Outcome::of_command(place.command().args(["--kubeconfig", &config, "get", "profiles"]), "").code == 0
     };
     fleet.cli("hub-eu", &["access", "revoke", "revoked"]).ok();
     until("two credentials end", || !reads(&fleet, &ended) && !reads(&fleet, &revoked));
-    // The edge writes down its contact once an hour.
+    // The edge persists its last contact time once an hour.
     clock.set("+2h");
     until("the edge has kept the time", || {
         let kept: Value =
@@ -100,7 +100,8 @@ fn a_site_serves_its_people_through_400_days_without_a_hub_and_is_in_sync_soon_a
         assert!(reads(&fleet, &good) && !reads(&fleet, &ended) && !reads(&fleet, &revoked), "{days}");
     }
     if Command::new("kubectl").arg("version").arg("--client").output().is_ok() {
-        // Go reads the real clock. So this shows that kubectl takes the certificate, and the edge its client.
+        // Go programs read the real clock, so this shows that kubectl accepts the edge's certificate and the edge
+        // accepts kubectl's.
         let mut kubectl = Command::new("kubectl");
         kubectl.arg("--kubeconfig").arg(fleet.path("store-01/admin.kubeconfig"));
         kubectl.arg("--cache-dir").arg(fleet.path("cache")).args(["get", "profiles"]);
@@ -129,7 +130,7 @@ fn a_machine_joins_in_1970_and_in_2099_and_dates_its_events_by_the_hub() {
         let token = fleet.token(&["--role", "edge", "--site", "store-01", "--label", "class=store"]);
         fleet.newcomer("store-01", &token);
         until("the site runs its profile", || runs(&fleet, "store-01", 2));
-        // The command line has the real time here.
+        // The CLI runs with the real time here.
         let at_site = |fleet: &Fleet, words: &[&str], input: &str| {
             Outcome::of(&fleet.path("store-01"), words, input).ok()
         };

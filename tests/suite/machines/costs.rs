@@ -1,4 +1,4 @@
-//! What one write and one read ask of the system. The counts do not depend on the speed of the machine.
+//! System calls and thread wake-ups per write and per read. The counts do not depend on the machine's speed.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -59,10 +59,10 @@ fn a_patch_costs_one_write_and_one_sync_and_a_get_wakes_no_other_thread() {
     assert!(each(calls.values().sum()) <= 30.0);
 }
 
-/// Returns how often the threads of a process have slept, and so were woken.
+/// Returns the number of times that a process's threads have slept and been woken.
 fn woken(process: u32) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
-    // A thread that ends takes its count along. So idle threads of the pools can only lower the sum.
+    // An exiting thread takes its count with it, so idle pool threads can only lower the sum.
     let statuses =
         threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("status")).ok());
     statuses.map(|status| number(&status, "voluntary_ctxt_switches:")).sum()
@@ -97,7 +97,7 @@ fn system_calls(fleet: &Fleet, process: u32, work: impl FnOnce()) -> Option<BTre
     work();
     assert!(Command::new("kill").args(["-INT", &strace.id().to_string()]).status().unwrap().success());
     strace.wait().unwrap();
-    // A row has the share of time, seconds, microseconds a call, calls, maybe errors, and the name.
+    // Columns of `strace -c`: share of time, seconds, microseconds per call, calls, optional errors, and name.
     let row = |line: &str| {
         let cells: Vec<&str> = line.split_whitespace().collect();
         Some((cells.last().filter(|name| **name != "total")?.to_string(), cells.get(3)?.parse().ok()?))

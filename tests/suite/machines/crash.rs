@@ -13,18 +13,17 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use crate::rig::{Fleet, Node, Outcome, Place, pass, start_and_kill, until};
 
-/// The default number of kills in one run; `DRIFTLESS_KILLS` replaces it. Half of them hit a hub while clients write,
-/// which sometimes settles the tail of the log. The other half hit a node that starts from the remains of the
-/// previous kill.
+/// Default number of kills per run; `DRIFTLESS_KILLS` overrides it. Half hit a hub while clients write, sometimes
+/// during a flush of the shared log to segments. The other half hit a node that is recovering from the previous kill.
 const KILLS: u64 = 80;
-/// The default number of kills during first starts; `DRIFTLESS_KILLS` replaces it. Half of them hit hubs, and half
-/// hit joining edges.
+/// Default number of kills during a first start; `DRIFTLESS_KILLS` overrides it. Half hit hubs, and half hit joining
+/// edges.
 const FIRST_KILLS: u64 = 20;
-/// The latest kill of a starting node, in milliseconds after its start.
+/// Maximum delay before a starting node is killed, in milliseconds.
 const START_WITHIN_MS: u64 = 100;
-/// Clients that write concurrently.
+/// Number of concurrent writers.
 const WRITERS: usize = 3;
-/// The latest kill, in milliseconds after the first acknowledgement of a round.
+/// Maximum delay from a round's first acknowledgement to the kill, in milliseconds.
 const KILL_WITHIN_MS: u64 = 120;
 
 #[test]
@@ -49,7 +48,7 @@ fn a_hub_killed_while_it_writes_keeps_every_acknowledged_write() {
         fleet.node("hub-eu").restart();
         let held = values(&fleet);
         for (name, value) in &written {
-            // The writer may have succeeded again after its last received answer.
+            // The writer's next write may have been committed without its response arriving.
             assert!(
                 held.get(name).is_some_and(|held| held >= value),
                 "kill {kill}: {name} was acknowledged with {value}, held {:?}",
@@ -90,7 +89,7 @@ fn kills(second_tier: u64) -> u64 {
     std::env::var("DRIFTLESS_KILLS").map_or(default.into(), |kills| kills.parse().unwrap())
 }
 
-/// Starts writers and kills the hub after a delay. It returns the last acknowledged value of each writer.
+/// Starts writers and kills the hub after a delay. Returns each writer's last acknowledged value.
 fn write_until_killed(fleet: &mut Fleet, round: u64, after: Duration) -> BTreeMap<String, u64> {
     let data_dir = fleet.path("hub-eu");
     let killed = AtomicBool::new(false);
@@ -164,7 +163,7 @@ fn the_disk_is_synced_before_a_write_is_acknowledged() {
     }
 }
 
-/// Checks the order of system calls: the node writes the log, syncs it, and only then sends any answer.
+/// Asserts the order of system calls: the node writes the log, fsyncs it, and only then sends any response.
 fn assert_synced_between(calls: &[String], log: &str) {
     let of_log = |call: &str, line: &String| line.contains(call) && line.contains(log);
     let written = calls.iter().position(|line| of_log("pwrite64(", line));
@@ -175,8 +174,7 @@ fn assert_synced_between(calls: &[String], log: &str) {
     assert!(calls[written..].iter().any(is_answer), "no answer:\n{}", calls.join("\n"));
 }
 
-/// Returns the system calls of a hub for each of five consecutive writes. The error tells why tracing is not
-/// possible.
+/// Returns a hub's system calls for each of five consecutive writes, or the reason why tracing is not possible.
 fn traced_writes(fleet: &mut Fleet) -> Result<Vec<Vec<String>>, String> {
     let hub = fleet.node("hub-eu").process_id();
     let trace = fleet.path("trace");
@@ -213,7 +211,7 @@ fn time_of(line: &str) -> Option<f64> {
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Returns the time of the clock that strace uses.
+/// Returns the current Unix time in seconds, the clock that strace uses.
 #[expect(clippy::disallowed_methods, reason = "compared with the times in the trace")]
 fn seconds() -> f64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64()

@@ -1,4 +1,4 @@
-//! A full disk. The node reports it, refuses writes, keeps serving reads, and recovers by itself.
+//! On a full disk, a node reports the condition, rejects writes, keeps serving reads, and recovers by itself.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use driftless_core::testing::skipped;
 
 use crate::rig::{Fleet, MACHINE, Node, Outcome, PROFILE, Place, failed_start, until};
 
-/// A small disk, unmounted when dropped.
+/// A small mounted file system, unmounted on drop.
 struct Disk(PathBuf);
 
 impl Disk {
-    /// Mounts a disk of a given size in MiB. The error tells why that is not possible.
+    /// Mounts a file system of `mebibytes` MiB, or returns the reason why that is not possible.
     fn mount(dir: &Path, mebibytes: u32) -> Result<Self, String> {
         std::fs::create_dir_all(dir).map_err(|error| error.to_string())?;
         let mut mount = Command::new("mount");
@@ -32,7 +32,7 @@ impl Disk {
         while file.write_all(&block).is_ok() {}
     }
 
-    /// Leaves a number of bytes free on the full disk.
+    /// Frees `bytes` bytes on the full disk.
     fn leave(&self, bytes: u64) {
         let file = std::fs::File::options().write(true).open(self.0.join("something-else")).unwrap();
         file.set_len(file.metadata().unwrap().len() - bytes).unwrap();
@@ -45,8 +45,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A process may still have files open there, and is about to end. The mount then disappears with its last
-        // open file.
+        // Unmount lazily, because an exiting process may still have files open there.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }
@@ -83,8 +82,8 @@ fn fill_the_disk_of_an_edge(engine: &str) {
     until("the hub hears why the session ended", || {
         fleet.json("hub-eu", &["peers"]).to_string().contains("the node's disk is full")
     });
-    // The hub keeps running. The edge cannot open its store without free space, and says so. With a few free MiB, it
-    // serves its data.
+    // The hub keeps running. With no free space the edge cannot open its store, and reports that. With a few MiB free,
+    // it serves its data.
     fleet.apply("hub-eu", PROFILE).ok();
     fleet.node("store-01").kill();
     let unopened = failed_start(&fleet.path("store-01"), &["edge", "--node", "n1"]);

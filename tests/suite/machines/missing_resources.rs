@@ -1,4 +1,4 @@
-//! Nodes whose machine lacks a resource, or whose files root has worked on. They keep running.
+//! Nodes keep running when their machine lacks a resource, or after root has worked on their files.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
@@ -18,10 +18,10 @@ use crate::rig::{
     until,
 };
 
-/// The limit on a hub's open files, and the number of connections that clients try to hold.
+/// The hub's open file limit. Clients try to keep `CONNECTIONS` connections open, which exceeds it.
 const FILES_MAX: u32 = 256;
 const CONNECTIONS: usize = 300;
-/// The ids of the service user, which needs no name.
+/// User and group id of the service user, which needs no name.
 const SERVICE: u32 = 65_534;
 
 #[test]
@@ -82,7 +82,7 @@ fn a_node_whose_log_cannot_be_written_serves() {
     {
         let data_dir = dir.path().join(name);
         let mut hub = start_unheard(&data_dir, &["hub", "--name", name, "--region", "eu"], log);
-        // The reader of the log ends here.
+        // Close the read end of the log pipe.
         drop(hub.stderr.take());
         until("the hub serves, or has ended", || {
             hub.try_wait().unwrap().is_some() || Outcome::of(&data_dir, &["status"], "").code == 0
@@ -106,7 +106,7 @@ fn files_that_root_maintains_stay_with_the_service_user() {
         .ok();
     let token = fleet.token(&["--role", "hub", "--region", "eu"]);
     fleet.node("hub-eu").stop();
-    // The service user can chown its own files too, so that call does not prove root.
+    // Check the uid: the service user can also chown its own files, so that call does not prove root.
     if data_dir.metadata().unwrap().uid() != 0 {
         return skipped("root", "the test gives files to another user");
     }
@@ -137,14 +137,14 @@ fn files_that_root_maintains_stay_with_the_service_user() {
     an_unreadable_identity_is_named(&fleet, &data_dir);
 }
 
-/// Interrupts `rekey` while it waits. No hub answers, so the command waits with a new key on disk.
+/// Interrupts `rekey` while it waits for an unresponsive hub, with a new key already on disk.
 fn interrupt_rekey(data_dir: &Path, token: &Path) {
     let mut rekey = Command::new(driftless());
     rekey.arg("rekey").arg("--data-dir").arg(data_dir).arg("--join").arg(format!("@{}", token.display()));
     let mut rekey = rekey.stderr(Stdio::null()).spawn().unwrap();
     until("there is a new key", || data_dir.join("rekey/identity/node.key").exists());
     Outcome::of_command(Command::new("kill").args(["-INT", &rekey.id().to_string()]), "").ok();
-    // Only root's command handles the signal. A shell reports 130 in both cases.
+    // Only when run as root does the command handle the signal. A shell reports 130 either way.
     let status = rekey.wait().unwrap();
     assert_eq!(status.code().or(status.signal().map(|signal| 128 + signal)), Some(130));
 }
@@ -187,7 +187,7 @@ fn as_service(fleet: &Fleet, data_dir: &Path) -> Command {
     command
 }
 
-/// Gives everything in a directory to the service user.
+/// Recursively chowns a directory to the service user.
 fn give(dir: &Path) {
     all(dir).iter().for_each(|path| chown(path, Some(SERVICE), Some(SERVICE)).unwrap());
 }

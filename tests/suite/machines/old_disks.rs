@@ -1,4 +1,4 @@
-//! Restored old disks, copied disks, and tampered nodes.
+//! Nodes whose disk was rolled back, cloned or tampered with.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -31,7 +31,7 @@ fn a_disk_rolled_back_to_yesterday_gets_its_history_back() {
     fleet.node("store-01").kill();
     std::fs::remove_dir_all(fleet.path("store-01")).unwrap();
     copy_dir(&fleet.path("backup"), &fleet.path("store-01"));
-    // The node starts alone, and accepts a write before it hears of its lost events.
+    // The node starts without peers, and accepts a write before it learns of its lost events.
     fleet.node("hub-eu").kill();
     fleet.node("store-01").restart();
     fleet.cli("store-01", &["get", "machine/store-01.tuesday"]).refused(1, &["NotFound"]);
@@ -84,7 +84,7 @@ fn events_that_a_disk_lost_are_found_and_fetched() {
     agree(&fleet);
 }
 
-/// Deletes a record of the store, as if it had never been written.
+/// Deletes one log segment from the store, as if it had never been written.
 fn lose_a_run(data_dir: &Path) {
     let mut store = DiskStore::open(&data_dir.join("store"), DiskOptions::default()).unwrap();
     let mut batch = Batch::default();
@@ -151,7 +151,7 @@ fn forged_events_of_a_tampered_edge_go_nowhere_and_are_named() {
     fleet.shows("hub-us", "machine/store-01.still-works", ".metadata.name", "store-01.still-works");
 }
 
-/// Signs a change of a profile with an edge's key. It adds the event to the edge's own log, past the node's checks.
+/// Signs a profile change with an edge's key and appends it to the edge's own log, bypassing the node's checks.
 fn forge(data_dir: &Path) {
     let identity = NodeIdentity::load(data_dir).unwrap();
     let key = identity.key.signing_key().clone();
@@ -183,7 +183,7 @@ fn forge(data_dir: &Path) {
     drop(replica);
     let group = Group::sign(&key, vec![Arc::new(Event::new(header, vec![put]))]);
     let mut store = None;
-    // A process that another test starts at this moment briefly inherits the lock.
+    // A process that another test is spawning may briefly inherit the store's lock.
     until("the store can be opened again", || {
         store = DiskStore::open(&data_dir.join("store"), DiskOptions::default()).ok();
         store.is_some()
@@ -194,7 +194,7 @@ fn forge(data_dir: &Path) {
     log.commit().unwrap();
 }
 
-/// Returns whether a node reports that it refused the forged event, with the right author.
+/// Returns whether a node reports that it rejected the forged event, with the right author.
 fn refused(fleet: &Fleet, node: &str) -> bool {
     let refused = fleet.json(node, &["audit", "refused"]);
     let rows = refused["items"].as_array().unwrap();
@@ -216,7 +216,7 @@ fn agree(fleet: &Fleet) {
 }
 
 fn conditions(fleet: &Fleet, node: &str) -> String {
-    // A condition may appear between the two requests, and none disappears.
+    // A condition may appear between the two requests, but none disappears.
     let told = fleet.json(node, &["status"])["conditions"].to_string();
     let shown = fleet.cli(node, &["status"]).ok().stdout;
     assert!(

@@ -1,15 +1,16 @@
-//! Power loss below a real file system: the store opens, has every acknowledged batch, and has no partial one.
+//! Power loss under a real file system: the store must open, contain every acknowledged batch, and contain no partial
+//! one.
 //!
-//! An unprivileged process runs a [`workload`] on a file system whose [`disk`] records every write and cache flush.
-//! For each chosen moment, the test rebuilds the disk as of that moment, mounts it, and checks the store. Each moment
-//! is tried twice: with all writes that the disk had received, and without some of those since its last flush.
+//! An unprivileged process runs a [`workload`] on a file system whose [`disk`] records every write and cache flush. For
+//! each chosen crash point, the test rebuilds the disk as of that point, mounts it, and checks the store. Each point is
+//! tried twice: with all writes that the disk had received, and without some of those since its last flush.
 //!
 //! | variable | default | meaning |
 //! | --- | --- | --- |
-//! | `DRIFTLESS_RANDOM_CUTS` | 4 | moments at random places of the recording |
-//! | `DRIFTLESS_WORST_CUTS` | 4 | moments with the most at stake: see [`worst_moments`] |
+//! | `DRIFTLESS_RANDOM_CUTS` | 4 | number of crash points chosen at random |
+//! | `DRIFTLESS_WORST_CUTS` | 4 | number of riskiest crash points: see [`worst_moments`] |
 //! | `DRIFTLESS_FILE_SYSTEM` | `ext4` | also `xfs`, `btrfs`, or `overlay` for an overlay on ext4 |
-//! | `DRIFTLESS_SEED` | 0 | the first workload; a new one follows after each 100 moments of a kind |
+//! | `DRIFTLESS_SEED` | 0 | seed of the first workload; a new one follows every 100 crash points of a kind |
 
 mod disk;
 mod reporting;
@@ -27,7 +28,7 @@ use driftless_core::testing::skipped;
 
 use self::disk::{BLOCK_BYTES, Disk, Image, Recorded, Request};
 
-/// Tells [`subprocess`] what to do.
+/// Environment variable that selects the role of [`subprocess`].
 const ROLE: &str = "DRIFTLESS_POWER_LOSS_ROLE";
 const NOBODY: u32 = 65_534;
 const DISK_BYTES: u64 = 512 << 20;
@@ -47,7 +48,7 @@ fn redb_keeps_acknowledged_writes() {
     cut_power_in_own_namespace(StoreEngine::Redb);
 }
 
-/// The entry point of the processes that the tests above start.
+/// Entry point for the child processes that the tests above start.
 #[test]
 #[ignore = "a part of the other tests"]
 fn subprocess() {
@@ -107,10 +108,10 @@ fn cut_power(engine: StoreEngine) {
     assert_eq!(harmful, 0);
 }
 
-/// Returns the moments just before a flush, the most dangerous first.
+/// Returns the crash points just before a flush, riskiest first.
 ///
-/// The worst is one at which sled, without a flush in between, began a new segment and then overwrote old ones. Among
-/// equal moments, and with redb, more unflushed blocks are worse.
+/// The riskiest is one where sled began a new segment and then overwrote old ones without a flush in between. Ties, and
+/// all points with redb, are ranked by their number of unflushed blocks.
 fn worst_moments(recording: &[Recorded]) -> impl Iterator<Item = usize> {
     let mut segment_blocks = BTreeSet::new();
     let mut ranked = vec![];
@@ -141,7 +142,7 @@ fn begins_sled_segment(block: &[u8; BLOCK_BYTES]) -> bool {
     (0..1 << 40).contains(&lsn) && lsn % (512 << 10) == 0
 }
 
-/// A freshly formatted disk, and the directory in which it is attached and mounted.
+/// A freshly formatted disk image, and the directory in which it is attached and mounted.
 struct Machine {
     dir: PathBuf,
     formatted: Image,
@@ -171,7 +172,7 @@ impl Machine {
         Self { dir: dir.to_owned(), formatted: Image::of(File::open(image).unwrap()) }
     }
 
-    /// Runs the whole workload, and returns what the disk received.
+    /// Runs the whole workload, and returns the requests that the disk received.
     fn record(&self, engine: StoreEngine, seed: u64) -> Vec<Recorded> {
         let acknowledged = File::create(self.dir.join("acknowledged")).unwrap();
         let disk =
@@ -188,7 +189,7 @@ impl Machine {
         recording
     }
 
-    /// Checks the store at each moment, and returns the number of failures.
+    /// Checks the store at each crash point, and returns the number of failures.
     fn replay(
         &self,
         recording: &[Recorded],
@@ -246,9 +247,9 @@ impl Machine {
     }
 }
 
-/// Runs a role without privileges in a directory. The error is its panic message.
+/// Runs a role as the user `nobody` in `home`. On failure, returns its panic message.
 fn as_nobody(home: &Path, role: &str, stdin: Stdio) -> Result<(), String> {
-    // The user may not search the directories above `home` and the program, so both arrive as open files.
+    // That user cannot traverse the parent directories of `home` or of the program, so both are passed as open files.
     let program = File::open(std::env::current_exe().unwrap()).unwrap();
     let mut command = Command::new("env");
     command.arg("--chdir").arg(home);

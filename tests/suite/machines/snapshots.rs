@@ -30,7 +30,7 @@ fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
         over.store(true, Ordering::Relaxed);
         writer.join().unwrap()
     });
-    // The other hub and the store get further changes that the snapshot lacks.
+    // The other hub and the site receive further changes that the snapshot lacks.
     (written + 1..written + 6).for_each(|number| write(&fleet, number));
     fleet.agree(&["hub-eu", "hub-us", "store-01"]);
     let inspected = fleet.json("hub-us", &["snapshot", "inspect", &file]);
@@ -41,7 +41,7 @@ fn a_hub_is_lost_and_made_again_from_a_snapshot_that_was_taken_under_load() {
     let restored = fleet.cli("hub-eu", &["snapshot", "restore", &file]).ok().stderr;
     assert!(restored.contains("The old one must not run any more"), "{restored}");
     fleet.cli("hub-eu", &["snapshot", "restore", &file]).refused(1, &["is not empty"]);
-    // The restored hub accepts no changes to the snapshot's older state.
+    // The restored hub rejects writes while it has only the snapshot's stale state.
     fleet.cut("hub-us");
     fleet.node("hub-eu").restart();
     let early = r#"{"spec":{"values":{"number":0}}}"#;
@@ -102,7 +102,7 @@ fn a_restored_hub_keeps_its_advertised_addresses_its_engine_and_its_credential_l
     advertises("new", &hub.quic);
     drop(hub);
 
-    // A snapshot of an older release has no local state. Its hub starts with any name, as it did then.
+    // A snapshot from an older release has no local state, so its hub may start under any name, as it could then.
     let mut parts = Parts::default();
     parts.push(&std::fs::read(&file).unwrap());
     let mut restoration = Restoration::new(&fleet.path("older"), true).unwrap();
@@ -167,7 +167,7 @@ fn a_snapshot_without_keys_is_a_store_for_a_joining_node() {
     let join = format!("@{}", token.display());
     let started = failed_start(&dir, &["hub", "--name", "hub-3", "--region", "us", "--join", &join]);
     assert_eq!(started.code, 0, "{}", started.stderr);
-    // Without a token, the node does not create a new fleet on the store of another.
+    // Without a token, the node must not create a new fleet on another fleet's store.
     let orphan = fleet.path("orphan");
     let at = |arguments: &[&str]| crate::rig::Outcome::of(&orphan, arguments, "");
     let restored = at(&["snapshot", "restore", &file]).ok().stderr;
@@ -182,7 +182,7 @@ fn a_snapshot_without_keys_is_a_store_for_a_joining_node() {
     let at = |arguments: &[&str]| crate::rig::Outcome::of(&dir, arguments, "");
     at(&["snapshot", "restore", &bad]).refused(1, &["cut off"]);
     assert!(!dir.join("store").exists() && !dir.join("identity").exists());
-    // The remains of a killed restore are no store, and do not block the next restore.
+    // Leftovers of a killed restore do not count as a store, and do not block the next restore.
     std::fs::create_dir_all(dir.join("store.restoring")).unwrap();
     std::fs::write(dir.join("store.restoring/db"), b"half").unwrap();
     at(&["snapshot", "restore", &file]).ok();
@@ -198,7 +198,7 @@ fn the_only_hub_of_a_fleet_waits_for_its_sites_or_for_no_peer() {
     fleet.edge("hub-eu", "store-01");
     fleet.agree(&["hub-eu", "store-01"]);
     let file = fleet.path("hub.snapshot").display().to_string();
-    // A node gives its secret keys only to its own machine.
+    // A node exports its private keys only to its own machine.
     let mia = fleet.cli("hub-eu", &["kubeconfig", "--user", "mia", "--role", "admin"]).ok().stdout;
     let mia = fleet.file("mia.kubeconfig", &mia);
     let save = ["snapshot", "save", &file, "--with-keys"];
@@ -216,8 +216,8 @@ fn the_only_hub_of_a_fleet_waits_for_its_sites_or_for_no_peer() {
     let change = ["patch", "profile", "store-base", "-p", r#"{"spec":{"values":{"more":2}}}"#];
     again(&mut fleet, &[]);
     fleet.cli("hub-eu", &change).refused(1, &["restored from a snapshot"]);
-    // The hub does not yet know all its former events. A revocation could void some of them, and a new site could get
-    // a used name.
+    // The hub has not yet recovered all its earlier events, so a revocation could invalidate some of them, and a new
+    // site could reuse a name.
     fleet
         .cli("hub-eu", &["revoke", "--site", "store-01", "--reason", "stolen"])
         .refused(1, &["--nothing-stands"]);
@@ -279,8 +279,8 @@ fn a_store_without_any_link_is_made_again_from_a_snapshot_and_a_bundle() {
 
     let bundle = fleet.path("store.bundle").display().to_string();
     let export = ["bundle", "export", "--site", "store-01", "-o", &bundle];
-    // The hub believes that the store still holds its former events. The bundle therefore starts too late, and the
-    // store keeps waiting.
+    // The hub believes that the site still has its earlier events, so the bundle starts too late and the site keeps
+    // waiting.
     fleet.cli("hub-eu", &export).ok();
     fleet.cli("store-01", &["bundle", "import", &bundle]).refused(1, &["begins after them"]);
     fleet.apply("store-01", &changed).refused(1, &["restored from a snapshot"]);

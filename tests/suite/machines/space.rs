@@ -1,4 +1,4 @@
-//! Stores release unneeded disk space, on running and on stopped nodes. They also move to another engine.
+//! Compaction of stores on running and stopped nodes, and migration between storage engines.
 
 use crate::rig::{Fleet, PROFILE, failed_start};
 
@@ -7,7 +7,7 @@ fn compact_makes_a_store_small_and_loses_nothing() {
     let mut fleet = Fleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
     for round in 0..20 {
-        // The text fills several segments of the store's file, so that the test can see it shrink.
+        // The filler spans several segments of the store's file, so that the test can see it shrink.
         let filler = format!("{round:02}").repeat(15_000);
         fleet.apply("hub-eu", &profile(&filler)).ok();
     }
@@ -37,7 +37,7 @@ fn compact_makes_a_store_small_and_loses_nothing() {
 fn a_store_moves_to_the_other_engine_and_back() {
     let mut fleet = Fleet::new();
     fleet.apply("hub-eu", PROFILE).ok();
-    // Each start of a node begins other versions.
+    // Resource versions differ after each start of a node.
     let profiles = |fleet: &Fleet| {
         let mut profiles = fleet.json("hub-eu", &["get", "profiles"]);
         profiles["items"][0]["metadata"]["resourceVersion"].take();

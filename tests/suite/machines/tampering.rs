@@ -1,4 +1,4 @@
-//! An attacker changes a node's disk and its checksums. `audit verify` names the changed records.
+//! An attacker modifies a node's store and fixes up its checksums. `audit verify` reports the modified records.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -76,7 +76,7 @@ fn findings(fleet: &Fleet) -> Vec<Value> {
     outcome.json()["found"].as_array().unwrap().clone()
 }
 
-/// Changes the text in records of one kind, and returns their number. The store computes valid checksums for them.
+/// Replaces the text in all records of one kind, and returns their number. The store computes valid checksums for them.
 fn forge(store: &Path, kind: &[u8]) -> usize {
     let mut store = DiskStore::open(store, DiskOptions::default()).unwrap();
     let mut batch = Batch::default();

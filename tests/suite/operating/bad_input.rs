@@ -1,4 +1,4 @@
-//! The tools refuse invalid input with advice, and change nothing.
+//! Invalid input is rejected with advice, and changes nothing.
 
 use std::path::Path;
 
@@ -51,7 +51,7 @@ fn manifests_that_are_wrong_are_refused_and_change_nothing() {
         .cli("hub-eu", &["get", "profils"])
         .refused(1, &["error: the server doesn't have a resource type \"profils\"", "api-resources"]);
     fleet.cli("hub-eu", &["frobnicate"]).refused(1, &["frobnicate"]);
-    // Exit code 1 means a difference for `diff` and `verify`, so errors return 2.
+    // For `diff` and `verify`, exit code 1 means a difference, so errors exit with 2.
     fleet.cli("hub-eu", &["diff"]).refused(2, &["--filename"]);
     fleet.cli("hub-eu", &["diff", "-f", "/nowhere.yaml"]).refused(2, &["/nowhere.yaml"]);
     fleet.cli("hub-eu", &["verify", "--dir", "/nowhere"]).refused(2, &["/nowhere"]);
@@ -82,7 +82,7 @@ fn the_api_answers_with_the_status_that_fits() {
         ("POST", path.to_owned(), "x".repeat(4 << 20), 413, "RequestEntityTooLarge"),
         ("GET", format!("{path}/absent"), String::new(), 404, "NotFound"),
         ("GET", format!("{path}?resourceVersion=1"), String::new(), 410, "Expired"),
-        // As in Kubernetes, a watch tells of it in the stream.
+        // As in Kubernetes, a watch reports this error in its stream.
         ("GET", format!("{path}?watch=true&resourceVersion=1"), String::new(), 200, "Expired"),
         ("PATCH", format!("{path}/absent"), "{}".to_owned(), 415, "UnsupportedMediaType"),
     ] {
@@ -132,7 +132,7 @@ fn a_peer_of_another_fleet_is_refused() {
     let hub = fleet.node("hub-eu").quic.clone();
     let arguments = ["edge", "--hub", &hub, "--join", &format!("@{}", token.display())];
     failed_start(&fleet.path("stranger"), &arguments).refused(1, &["of another fleet", "check the address"]);
-    // The command line also cannot use the credentials of one fleet at another.
+    // Nor can the CLI use one fleet's credentials at another.
     let url = fleet.url("hub-eu");
     let refused = other.cli("hub-eu", &["--server", &url, "get", "sites"]);
     assert_ne!(refused.code, 0, "{refused:?}");
@@ -195,7 +195,7 @@ fn flipped_bytes_never_panic_and_never_invent() {
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         bytes[used * step / 12] ^= 0x41;
         std::fs::write(file, bytes).unwrap();
-        // The hub either refuses with a reason, or serves its undamaged data.
+        // The hub either fails with a reason, or serves only undamaged data.
         let log = fleet.path(&format!("damaged-{step}.log"));
         let (served, code) = read_damaged(&damaged, &log);
         let said = std::fs::read_to_string(log).unwrap();
@@ -214,8 +214,8 @@ fn flipped_bytes_never_panic_and_never_invent() {
     assert_eq!(fleet.json("hub-eu", &["get", "profile/wrong"])["spec"]["values"]["v"], 8);
 }
 
-/// Starts a damaged hub. It returns the profile's value, null without a profile, or `None` if the hub ended. The exit
-/// code follows.
+/// Starts a hub on a corrupted store. Returns the profile's value (null if there is no profile, `None` if the hub
+/// exited) and the exit code.
 fn read_damaged(data_dir: &Path, log: &Path) -> (Option<serde_json::Value>, Option<i32>) {
     let log = std::fs::File::create(log).unwrap();
     let mut hub = start_unheard(data_dir, &["hub"], log.into());

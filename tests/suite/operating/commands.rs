@@ -1,4 +1,4 @@
-//! Commands known from kubectl behave as they do there, including their exit codes.
+//! Commands shared with kubectl behave as they do there, including their exit codes.
 
 use crate::rig::{Fleet, Outcome, PROFILE, Place};
 
@@ -52,7 +52,7 @@ fn an_edit_sends_what_was_changed_and_keeps_what_was_refused() {
     assert_eq!((left.stdout.as_str(), left.stderr.trim()), ("", "Edit cancelled, no changes made."));
     edit("false").refused(1, &["editor", "KUBE_EDITOR"]);
 
-    // The editor shows the refused text again, and the user leaves it unchanged.
+    // The editor reopens with the rejected text, and the user leaves it unchanged.
     let refused = edit("sed -i 's/priority: 150/priority: 5000/'")
         .refused(1, &["spec.priority", "Nothing was changed"]);
     let kept = refused.stderr.trim().rsplit_once(' ').unwrap().1;
@@ -62,7 +62,7 @@ fn an_edit_sends_what_was_changed_and_keeps_what_was_refused() {
     assert_eq!(priority(), 150);
 }
 
-/// Separate flushes would take a minute on a busy disk.
+/// One fsync per manifest would take a minute on a busy disk.
 #[test]
 fn many_manifests_share_flushes_and_are_reported_in_their_order() {
     const SITES: usize = 400;
@@ -88,7 +88,7 @@ fn many_manifests_share_flushes_and_are_reported_in_their_order() {
     applied.refused(1, &["spec.region", "(-:402)", "1 of 400 were refused; the others stand"]);
     assert!(flushes < SITES as u64 / 4, "{flushes} flushes");
 
-    // The command requests unchanged resources together, and only counts them.
+    // The command reads unchanged resources in bulk, and only counts them.
     let before = answers(&fleet);
     let again = fleet.apply("hub-eu", &sites);
     let answers = answers(&fleet) - before;
@@ -97,14 +97,14 @@ fn many_manifests_share_flushes_and_are_reported_in_their_order() {
     assert!(answers < 8, "{answers} answers");
 }
 
-/// Returns the number of requests that the first hub has answered.
+/// Returns the number of API responses that the first hub has sent.
 fn answers(fleet: &Fleet) -> u64 {
     let metrics = fleet.cli("hub-eu", &["get", "--raw", "/metrics"]).ok().stdout;
     let counts = metrics.lines().filter_map(|line| line.strip_prefix("driftless_api_answers_total{"));
     counts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
 }
 
-/// Returns the number of flushes of the first hub's store, from its acknowledgement mark.
+/// Returns the number of fsyncs of the first hub's store, read from its `acknowledged` file.
 fn flushes(fleet: &Fleet) -> u64 {
     let mark = std::fs::read(fleet.path("hub-eu/store/generation.1/acknowledged")).unwrap();
     let slots =

@@ -1,4 +1,4 @@
-//! `driftless demo` starts a fleet with one command. Ctrl-C stops it, and its directory resumes it.
+//! `driftless demo` starts a fleet with one command, stops it on Ctrl-C, and resumes it from its directory.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::rig::{DEADLINE, Outcome, driftless, until, without_settings};
 
-/// The message of the demo when all nodes hold the samples.
+/// Message that the demo prints once all nodes have the samples.
 const UP: &str = "The fleet is up.";
 
 #[test]
@@ -95,7 +95,7 @@ impl Demo {
         demo
     }
 
-    /// Sends Ctrl-C. The demo must then exit with 0.
+    /// Sends SIGINT, and asserts that the demo exits with 0.
     fn interrupt(&mut self) {
         let id = self.child.id().to_string();
         Outcome::of_command(Command::new("kill").args(["-INT", &id]), "").ok();
@@ -106,7 +106,7 @@ impl Demo {
 
 impl Drop for Demo {
     fn drop(&mut self) {
-        // The nodes end by themselves when the demo ends.
+        // The nodes exit by themselves when the demo does.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

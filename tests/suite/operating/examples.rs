@@ -35,13 +35,13 @@ struct Example {
 }
 
 enum Outcome {
-    /// The values that the site runs.
+    /// The values that the site resolves to.
     Runs(Value),
-    /// The error of `apply`.
+    /// The error message of `apply`.
     Refused(String),
 }
 
-/// Returns the examples of the page. Each is a pair of blocks: manifests, and their result.
+/// Returns the examples in `docs/LAYERS.md`. Each is a pair of code blocks: manifests and their result.
 fn examples() -> Vec<Example> {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/LAYERS.md")).unwrap();
     let fenced = page.split("```").skip(1).step_by(2);

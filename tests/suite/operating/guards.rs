@@ -1,4 +1,5 @@
-//! Guards against mistakes: the limit of a namespace for each client, and commands that warn or ask.
+//! Guards against mistakes: a namespace's limit on affected sites for every client, and commands that warn or ask for
+//! confirmation.
 
 use std::process::Command;
 
@@ -10,7 +11,7 @@ const HUB: &str = "hub-eu";
 const PERMIT: &str = "driftless.dev/max-sites";
 const STOPPED: [&str; 2] = ["30 of 30 sites", "the namespace allows 12"];
 
-/// Makes a hub with 30 stores that run [`PROFILE`], and a limit of 12.
+/// Creates a hub with 30 sites that run [`PROFILE`], and a limit of 12 affected sites.
 fn limited() -> Fleet {
     let fleet = Fleet::new();
     let rows: String = (1..=30)

@@ -1,7 +1,7 @@
 //! Tests with a real kubectl against a real hub, with its store, QUIC endpoint, TLS and certificates.
 //!
-//! `KUBECTL` names the binaries to try, separated by colons. The default is the one on the path, and each
-//! `kubectl.1.*` beside it. Without any, the tests report that they are skipped, and pass.
+//! `KUBECTL` lists the binaries to test, separated by colons. The default is the one on the PATH and each `kubectl.1.*`
+//! next to it. If there is none, the tests report that they are skipped, and pass.
 
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -177,7 +177,7 @@ async fn a_cut_off_edge_serves_the_verbs_of_a_day() {
             command.arg("--cache-dir").arg(fleet.path(&format!("cache-{number}")));
             Outcome::of_command(command.args(line.split(' ')), "")
         };
-        // Before 1.27, `explain` reads definitions in OpenAPI 2, which nodes leave out.
+        // Before 1.27, `explain` needs OpenAPI 2 definitions, which nodes do not serve.
         if run("explain --help").ok().stdout.contains("plaintext-openapiv2") {
             assert!(run("explain site.spec").ok().stdout.contains("hold"));
         }
@@ -200,7 +200,7 @@ async fn a_cut_off_edge_serves_the_verbs_of_a_day() {
     }
 }
 
-/// A hub in this process, and the kubectl that talks to it.
+/// An in-process hub, and the kubectl binary used to access it.
 struct Hub {
     kubectl: PathBuf,
     dir: tempfile::TempDir,
@@ -279,7 +279,7 @@ impl Lines {
     }
 }
 
-/// Returns the available binaries.
+/// Returns the kubectl binaries to test.
 async fn binaries() -> Vec<PathBuf> {
     let named = std::env::var_os("KUBECTL").map(|named| std::env::split_paths(&named).collect());
     let mut found = Vec::new();
@@ -293,7 +293,7 @@ async fn binaries() -> Vec<PathBuf> {
     found
 }
 
-/// Returns the kubectl on the path, and the versions that stand beside it.
+/// Returns the kubectl on the PATH, and the other versions in the same directory.
 fn installed() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let real = std::env::split_paths(&path).find_map(|dir| dir.join("kubectl").canonicalize().ok());

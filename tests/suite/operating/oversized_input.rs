@@ -1,4 +1,5 @@
-//! Commands refuse input beyond the limits of `docs/LIMITS.md` by name, under a resource limit far below its size.
+//! Commands reject input that exceeds a limit in `docs/LIMITS.md` and name that limit, while running under a resource
+//! limit far below the input's size.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -18,7 +19,7 @@ fn bombs_and_damaged_archives_are_refused_in_little_memory_and_make_no_release()
         return skipped("prlimit", &error.to_string());
     }
     let fleet = Fleet::new();
-    // GNU tar writes the headers. The zeros behind them are one gzip member, repeated.
+    // GNU tar writes the headers. The zeros after them are one gzip member, repeated.
     shell(
         &fleet,
         "mkdir -p till blobs/sha256; echo 'name: till' > till/Chart.yaml; echo '{}' > oci-layout

@@ -1,5 +1,5 @@
-//! An operator changes a policy at one hub. The change reaches edges of both regions, also as files, and they can
-//! explain it.
+//! A policy changed at one hub reaches edges in both regions, including their rendered files, and the edges can explain
+//! it.
 
 use std::path::Path;
 
@@ -68,7 +68,7 @@ fn an_exception_ends_by_itself_also_at_a_site_that_is_cut_off() {
     fleet.heal("hub-eu");
     until("the hub knows as well", || resolved(&fleet, "hub-eu")["values"]["pos"]["replicas"] == 2);
     fleet.agree(&["hub-eu", "store-01"]);
-    // An extension takes precedence over earlier reports that the exception has ended.
+    // An extension takes precedence over earlier reports that the override has expired.
     let one = exception("store-01.busy", "", "replicas: 9", &in_seconds(3_600));
     fleet.apply("hub-eu", &one).ok();
     arrives(&fleet, "store-01", 9);
@@ -98,8 +98,8 @@ fn people_at_a_site_make_an_exception_and_the_site_says_when_it_is_over() {
     arrives(&fleet, "store-01", 9);
     let listed = fleet.cli("store-01", &["override", "list", "store-01"]).ok().stdout;
     assert!(listed.contains("store-01.local"), "{listed}");
-    // The override does not end by the clock alone. The site writes that it is too old, and it then ends at every
-    // node.
+    // The override does not expire by the clock alone. The site records that it is too old, and it then expires at
+    // every node.
     allow("1s");
     arrives(&fleet, "store-01", 2);
     until("the hub knows as well", || resolved(&fleet, "hub-eu")["values"]["pos"]["replicas"] == 2);
@@ -120,7 +120,7 @@ fn resolved(fleet: &Fleet, node: &str) -> Value {
     fleet.json(node, &["resolve", "site/store-01"])
 }
 
-/// Waits for a number of replicas, in the resolved configuration and in the rendered files.
+/// Waits until both the site's resolved configuration and its rendered files have this number of replicas.
 fn arrives(fleet: &Fleet, site: &str, replicas: u64) {
     let resolved = || fleet.json(site, &["resolve", &format!("site/{site}")]);
     until("the edge resolves its new configuration", || resolved()["values"]["pos"]["replicas"] == replicas);

@@ -1,4 +1,4 @@
-//! The history of a value after many changes. Every node, even one that is cut off, tells who set it, when and why.
+//! Provenance of a value after many changes: every node, even a partitioned one, reports who set it, when and why.
 
 use serde_json::Value;
 
@@ -54,9 +54,9 @@ fn every_node_says_how_a_value_came_about_also_one_that_is_cut_off() {
     one_command_each(&fleet);
 }
 
-/// Returns a fleet after many changes to one value. A profile uses a variable that the site sets. One override covers
-/// all stores. Both hubs change another one concurrently. People at the site write a third, just after a hub has
-/// forbidden it.
+/// Returns a fleet after many changes to one value. A profile uses a variable that the site sets. One override selects
+/// all sites, and both hubs change a second concurrently. Users at the site write a third, just after a hub has
+/// forbidden that.
 fn travelled() -> Fleet {
     let mut fleet = Fleet::of_two_regions();
     fleet.edge("hub-eu", "store-01");
@@ -98,7 +98,7 @@ fn why(fleet: &Fleet, node: &str) -> Value {
     fleet.json(node, &["why", "site/store-01", "pos.replicas"])
 }
 
-/// Returns the parts of an answer that do not depend on the node or the time.
+/// Returns the parts of a `why` response that do not depend on the node or the time.
 fn facts(why: &Value) -> Value {
     let mut facts = why.clone();
     for key in ["asOf", "node"] {
@@ -128,7 +128,7 @@ fn is_explained(why: &Value) {
     is_told(&denied["writer"], "queue");
 }
 
-/// Checks that an entry names author, time, event and reason.
+/// Asserts that an entry names its author, time, event and reason.
 fn is_told(writer: &Value, reason: &str) {
     assert_eq!(writer["reason"], reason, "{writer}");
     assert!(writer["by"].as_str().is_some_and(|by| !by.is_empty()), "{writer}");
@@ -167,8 +167,8 @@ fn one_command_each(fleet: &Fleet) {
     let denied = fleet.cli("hub-us", &["audit", "--effect", "denied"]).ok().stdout;
     assert!(denied.contains("override/store-01.local") && denied.contains("Denied"), "{denied}");
 
-    // This is the site's configuration when the override of all stores was written. Times have whole seconds, so a
-    // later change in that second may count.
+    // The site's configuration as of the write of the override for all sites. Times have one-second resolution, so a
+    // later change in that second may be included.
     let then = fleet.json("hub-us", &["resolve", "site/store-01", "--at", event]);
     assert!([5, 4].map(Value::from).contains(&then["values"]["pos"]["replicas"]), "{then}");
     fleet.cli("hub-us", &["get", "override/store-01.tills", "--at", "1h"]).refused(1, &["NotFound"]);

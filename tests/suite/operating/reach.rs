@@ -1,5 +1,5 @@
-//! Operators see the impact of a change before they make it, and changes with too much impact are refused. Other
-//! programs get a site's configuration in their own formats.
+//! Operators see a change's impact before making it, and changes with too much impact are rejected. A site's
+//! configuration can be rendered in other programs' formats.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::rig::{Fleet, Outcome, PROFILE};
 
-/// Returns a fleet with twelve stores. The first one has an exception.
+/// Returns a fleet with twelve sites, the first of which has an override.
 fn stores() -> Fleet {
     let fleet = Fleet::new();
     let site = |number: usize| {
@@ -75,7 +75,7 @@ fn a_change_tells_how_far_it_reaches_and_stops_where_it_should() {
         .refused(1, &["12 of 12 sites"]);
     assert_eq!(priority(), 2);
 
-    // Two changes may each be within the limit, and exceed it together. The command then makes neither.
+    // Two changes can each be within the limit but exceed it together. The command then makes neither.
     let both = fleet
         .file("both.yaml", &format!("{EXCEPTION}\n---\n{changed}").replace("replicas: 9", "replicas: 8"));
     fleet.cli("hub-eu", &["apply", "-f", &both, "--max-sites", "11"]).refused(1, &["12 of 12 sites"]);
@@ -128,7 +128,7 @@ fn kubectl_takes_the_config_map_as_its_own() {
     let map = render(&["--format", "configmap", "--name", "till", "--map-namespace", "shop"]);
     let map = fleet.file("map.yaml", &map);
     let content = fleet.file("config.yaml", &render(&["--format", "yaml"]));
-    // Neither command needs a cluster. kubectl reads the rendered ConfigMap, and makes its own from equal content.
+    // Neither command needs a cluster. kubectl parses the rendered ConfigMap, and builds its own from the same content.
     let (Some(ours), Some(own)) = (
         kubectl(&["annotate", "--local", "-f", &map, "a=b", "-o", "json"]),
         kubectl(&[

@@ -1,11 +1,11 @@
-//! Rollouts and drift with real hubs and edges, through the command line.
+//! Rollouts and drift with real hubs and edges, driven by the CLI.
 
 use serde_json::{Value, json};
 
 use crate::rig::{Fleet, Outcome, until};
 
 const SITES: [&str; 3] = ["store-01", "store-02", "store-03"];
-/// Notes each release that it gets, and refuses one.
+/// `--on-change` hook that logs each release that it is given, and fails for one of them.
 const HOOK: &str =
     "cd $DRIFTLESS_CONFIG_DIR; . ./config.env; echo $CONFIG_RELEASE >> tried; [ $CONFIG_RELEASE != refused ]";
 const CHECK: &str = "! grep -q sick $DRIFTLESS_CONFIG_DIR/config.env";
@@ -25,7 +25,7 @@ fn a_change_goes_wave_by_wave_and_is_taken_back_outside_any_window() {
     assert!(run(&fleet, "status").ok().stdout.contains("Running at wave-1"));
 
     run(&fleet, "rollout pause profile/base").ok();
-    // A client that knows nothing of the rollout neither ends nor hurries it.
+    // A client that is unaware of the rollout neither ends nor accelerates it.
     fleet.cli_with("hub-eu", &["replace", "-f", "-"], &profile("new")).ok();
     run(&fleet, r#"patch profile/base -p {"spec":{"revision":"0123456789ab"}}"#).refused(1, &["moves it"]);
     apply(&fleet, "newer", "--rollout").refused(1, &["still moves", "keep what they run"]);

@@ -1,4 +1,4 @@
-//! A hub tells what its sites really run, and which writes have no effect there.
+//! A hub reports what its sites actually run, and which writes have no effect there.
 
 use crate::rig::{Fleet, LOCAL_OVERRIDE, PROFILE, until};
 

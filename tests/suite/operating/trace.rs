@@ -1,5 +1,5 @@
-//! Tests of `trace` and `wait` with a fleet of real processes. `trace` shows how far a change has come, and why it
-//! stopped.
+//! Tests of `trace` and `wait` with a fleet of real processes. `trace` shows how far a change has propagated, and why
+//! it stopped.
 
 use serde_json::Value;
 
@@ -46,7 +46,7 @@ fn trace_shows_a_sites_own_words_about_a_change() {
     fleet.edge("hub-eu", "store-01");
     fleet.apply("hub-eu", PROFILE).ok();
     wait(&fleet, "hub-eu", "Applied", &["--timeout", "60s"]).ok();
-    // A hold keeps the active configuration.
+    // A hold freezes the active configuration.
     patch(&fleet, "site/store-01", r#"{"spec":{"hold":{"reason":"stocktaking"}}}"#);
     patch(&fleet, CHANGE, r#"{"spec":{"values":{"pos":{"replicas":3}}}}"#);
     said(&fleet, CHANGE, "Durable", "Held", "stocktaking");
@@ -81,7 +81,7 @@ spec: {reason: test, permanent: true, values: {pos: {replicas: 9}}}
     fleet.cli("hub-eu", &["label", "site/store-01", "class=depot", "--overwrite"]).ok();
     said(&fleet, CHANGE, "Durable", "NotSelected", "class");
     said(&fleet, "override/store-01.ops", "Durable", "NoProfile", "keeps what it runs");
-    // No configuration names the app.
+    // No site's configuration references the app.
     let app = "{apiVersion: driftless.dev/v1, kind: App, metadata: {name: pos}, spec: {description: till}}";
     fleet.apply("hub-eu", app).ok();
     said(&fleet, "app/pos", "OutsideInterest", "NotWanted", "catalog/default/pos");
@@ -103,7 +103,7 @@ fn a_site_without_a_link_is_traced_to_the_reason() {
     wait(&fleet, "hub-eu", "Applied", &["--timeout", "60s"]).ok();
     fleet.node("store-01").kill();
     patch(&fleet, CHANGE, r#"{"spec":{"values":{"pos":{"replicas":3}}}}"#);
-    // The edge died without closing its session, so its hub waits ten seconds before it gives up.
+    // The edge died without closing its session, so its hub waits ten seconds before timing it out.
     said(&fleet, CHANGE, "InFlight", "NotAcknowledged", "nothing was acknowledged");
     let status = fleet.json("hub-eu", &["status"]);
     assert_eq!(status["changes"][0]["durable"], 0, "{status}");
@@ -155,7 +155,7 @@ fn site_of(trace: &Value, site: &str) -> Value {
     sites.iter().find(|found| found["site"] == site).cloned().unwrap_or_default()
 }
 
-/// Waits until the first hub reports this state of `store-01`.
+/// Waits until `trace` at the first hub reports this state, reason and message for `store-01`.
 #[track_caller]
 fn said(fleet: &Fleet, change: &str, state: &str, reason: &str, words: &str) {
     let mut last = Value::Null;

@@ -1,5 +1,5 @@
-//! `apply` and `replace` with two hubs. An apply settles conflicts at the paths that it sets. A manifest read at one
-//! hub works at the other, until a person changes the resource.
+//! `apply` and `replace` with two hubs. An apply resolves conflicts at the paths that it sets. A manifest exported from
+//! one hub works at the other, until someone changes the resource.
 
 use crate::rig::{Fleet, until};
 

@@ -1,4 +1,4 @@
-//! A node tells its service manager when it serves and when it stops.
+//! A node notifies its service manager (`sd_notify`) when it is ready and when it is stopping.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// Returns the `driftless` that was built with the tests. `DRIFTLESS_BINARY` names another one, such as a release.
+/// Returns the path of the `driftless` binary built with the tests. `DRIFTLESS_BINARY` overrides it, for example with a
+/// release.
 pub(crate) fn driftless() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("DRIFTLESS_BINARY") {

@@ -1,4 +1,4 @@
-//! The command line and its output.
+//! Runs CLI commands and asserts on their output.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::Place;
 
-/// The output and the exit code of a command.
+/// Exit code and captured output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) command: String,
@@ -18,17 +18,17 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// Runs the binary with a data directory, on this machine.
+    /// Runs the binary under test with a data directory, on the default host.
     pub(crate) fn of(data_dir: &Path, arguments: &[&str], input: &str) -> Self {
         Self::at(&Place::default(), data_dir, arguments, input)
     }
 
-    /// Runs the binary with a data directory, at a given place.
+    /// Runs the binary under test with a data directory, on the given host.
     pub(crate) fn at(place: &Place, data_dir: &Path, arguments: &[&str], input: &str) -> Self {
         Self::of_command(place.command().arg("--data-dir").arg(data_dir).args(arguments), input)
     }
 
-    /// Runs any command.
+    /// Runs any command to completion, passing `input` on standard input.
     pub(crate) fn of_command(command: &mut Command, input: &str) -> Self {
         without_settings(command);
         let mut child = command
@@ -37,7 +37,7 @@ impl Outcome {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        // A command may close its input without reading it, which is no failure.
+        // Ignore errors: a command may close its input without reading it.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         Self {
@@ -48,14 +48,15 @@ impl Outcome {
         }
     }
 
-    /// Requires success.
+    /// Asserts that the command exited with 0.
     #[track_caller]
     pub(crate) fn ok(self) -> Self {
         assert_eq!(self.code, 0, "{}\n{}{}", self.command, self.stdout, self.stderr);
         self
     }
 
-    /// Requires this exit code, and messages that contain all of these words.
+    /// Asserts that the command exited with `code`, without a panic, and that its standard error contains all of
+    /// `words`.
     #[track_caller]
     pub(crate) fn refused(self, code: i32, words: &[&str]) -> Self {
         assert_eq!(self.code, code, "{}\n{}{}", self.command, self.stdout, self.stderr);
@@ -74,7 +75,8 @@ impl Outcome {
     }
 }
 
-/// Removes settings of the test's own environment from a command.
+/// Removes `DRIFTLESS_*` variables and `KUBECONFIG` from a command, so that the test's own environment cannot affect
+/// it.
 pub(crate) fn without_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("DRIFTLESS_") || name == "KUBECONFIG" {

@@ -1,4 +1,4 @@
-//! Requests to the API with curl, as any other program would send them.
+//! Requests to the API with curl, as an independent HTTP client.
 
 use std::process::Command;
 
@@ -16,7 +16,8 @@ pub(crate) fn has_curl() -> bool {
 }
 
 impl Fleet {
-    /// Sends a request with curl, as the node's operator. It returns status and body, or `None` without curl.
+    /// Sends a request with curl as the node's operator. Returns the status and body, or `None` if curl is not
+    /// installed.
     pub(crate) fn curl(&self, node: &str, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
         let identity = self.path(node).join("identity");
         let credentials = ["--cert", "operator.pem", "--key", "operator.key"].map(|argument| {

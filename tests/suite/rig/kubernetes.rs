@@ -1,7 +1,7 @@
-//! A real Kubernetes on loopback, without containers. `.ci/tools` installs its programs.
+//! A real Kubernetes control plane on loopback, without containers. `.ci/tools` installs its programs.
 //!
-//! etcd, API server, controllers and scheduler are the real ones. kwok plays the kubelets, by
-//! `tests/judged/kubelets.yaml`.
+//! etcd, the API server, the controllers and the scheduler are the real ones. kwok simulates the kubelets, as
+//! configured in `tests/judged/kubelets.yaml`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,13 +16,14 @@ use tempfile::TempDir;
 
 use super::{Outcome, until};
 
-/// The users. Each has its name as its token, which lives as long as a test.
+/// The cluster's users: one for the test and one for the applier. Each user's token is its name, and lasts only for the
+/// test.
 const USERS: [&str; 2] = ["judge", "driftless"];
 
-/// The processes of one cluster, which end with the value.
+/// The processes of one test cluster, killed on drop.
 pub(crate) struct Kubernetes {
     running: BTreeMap<&'static str, Child>,
-    /// The ports of etcd's clients and peers, and of the API.
+    /// Ports of etcd's client and peer listeners, and of the API server.
     ports: [u16; 3],
     is_whole: bool,
     authority: CertifiedIssuer<'static, KeyPair>,
@@ -30,12 +31,12 @@ pub(crate) struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Starts etcd and the API server, or says that the test is skipped.
+    /// Starts only etcd and the API server. If they are not installed, reports the test as skipped and returns `None`.
     pub(crate) fn api_server() -> Option<Self> {
         Self::new(false)
     }
 
-    /// Starts a cluster with one node, or says that the test is skipped.
+    /// Starts a full cluster with one node. If a program is missing, reports the test as skipped and returns `None`.
     pub(crate) fn cluster() -> Option<Self> {
         Self::new(true)
     }
@@ -53,7 +54,7 @@ impl Kubernetes {
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
-        // All are taken at a time, so they differ.
+        // Bind all three at once, so that the ports differ.
         let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let ports = listeners.map(|listener| listener.local_addr().unwrap().port());
         let mut new =
@@ -70,17 +71,17 @@ impl Kubernetes {
         Some(new)
     }
 
-    /// Returns the kubeconfig of the test.
+    /// Returns the path of the kubeconfig for the test's own requests.
     pub(crate) fn kubeconfig(&self) -> PathBuf {
         self.path("judge")
     }
 
-    /// Returns the kubeconfig of the user whose requests the server logs.
+    /// Returns the path of the applier's kubeconfig, whose requests appear in the audit log.
     pub(crate) fn kubeconfig_of_applier(&self) -> PathBuf {
         self.path("driftless")
     }
 
-    /// Gives the applier's kubeconfig a client certificate that ends with a year.
+    /// Gives the applier's kubeconfig a client certificate that expires at the end of `year`.
     pub(crate) fn certify_applier_until(&self, year: i32) {
         let (key, mut wanted) = (KeyPair::generate().unwrap(), CertificateParams::default());
         wanted.distinguished_name.push(DnType::CommonName, "driftless");
@@ -94,7 +95,7 @@ impl Kubernetes {
         );
     }
 
-    /// Runs kubectl with arguments that have no spaces.
+    /// Runs kubectl, splitting `line` at spaces.
     pub(crate) fn kubectl(&self, line: &str) -> Outcome {
         self.kubectl_with(line, "")
     }
@@ -105,12 +106,12 @@ impl Kubernetes {
         Outcome::of_command(kubectl.args(line.split(' ')), input)
     }
 
-    /// Returns an object or a list, or null.
+    /// Runs `kubectl get`, and returns the object or list as JSON, or null if that fails.
     pub(crate) fn get(&self, what: &str) -> Value {
         serde_json::from_str(&self.kubectl(&format!("get {what} -o json")).stdout).unwrap_or_default()
     }
 
-    /// Returns verb and `RESOURCE/NAME` of each request of the applier so far, by the server's audit log.
+    /// Returns the verb and `RESOURCE/NAME` of each of the applier's requests so far, from the audit log.
     pub(crate) fn requests(&self) -> Vec<(String, String)> {
         let log = std::fs::read_to_string(self.path("audit.log")).unwrap();
         let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -126,13 +127,13 @@ impl Kubernetes {
     /// Kills all processes.
     pub(crate) fn kill(&mut self) {
         for mut child in std::mem::take(&mut self.running).into_values() {
-            // The kill fails for a process that has already ended.
+            // The kill fails if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Removes all data of a killed cluster.
+    /// Deletes the etcd data of a killed cluster.
     pub(crate) fn lose_etcd(&self) {
         std::fs::remove_dir_all(self.path("etcd")).unwrap();
     }
@@ -148,7 +149,7 @@ impl Kubernetes {
         ));
         // Streaming lists need etcd 3.4.31. With an older one they fail midway, and kwok polls with a growing backoff.
         let streams_lists = !self.is_whole;
-        // The server makes this key at its first start.
+        // The API server generates this key at its first start.
         let key = format!("{dir}/serving/apiserver.key");
         self.run(
             "kube-apiserver",

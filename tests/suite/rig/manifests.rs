@@ -1,6 +1,6 @@
-//! Manifests for tests that need any resource of a kind.
+//! Sample manifests for tests that need an arbitrary resource of some kind.
 
-/// An operator's resource: a profile for all stores.
+/// An operator-written resource: a profile for all sites labelled `class=store`.
 pub(crate) const PROFILE: &str = "
 apiVersion: driftless.dev/v1
 kind: Profile
@@ -17,7 +17,7 @@ kind: Machine
 metadata: {name: store-01.till-1}
 spec: {capacity: {cpu: '4'}}
 ";
-/// A resource that people at site `store-01` write.
+/// A local override, written by users at site `store-01`.
 pub(crate) const LOCAL_OVERRIDE: &str = "
 apiVersion: driftless.dev/v1
 kind: Override

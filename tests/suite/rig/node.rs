@@ -1,4 +1,4 @@
-//! One daemon, which tests can start, kill, stop, freeze and restart.
+//! A daemon process that tests can start, kill, stop, freeze and restart.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -9,13 +9,13 @@ use std::time::Duration;
 use super::cli::{Outcome, without_settings};
 use super::{DEADLINE, Place, until};
 
-/// A hub or an edge in its own process.
+/// A hub or an edge of a test fleet, running in its own process.
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
     /// The URL of the API, which changes with each start.
     pub(crate) api: String,
-    /// The QUIC address, which stays after a restart.
+    /// The QUIC address, which is kept across restarts.
     pub(crate) quic: String,
     place: Place,
     arguments: Vec<String>,
@@ -48,7 +48,7 @@ impl Node {
         let (ready, came_up) = mpsc::sync_channel(1);
         let stderr = child.stderr.take().unwrap();
         let log = self.log.clone();
-        // The thread reads the daemon's log as long as it runs. A failing test prints it.
+        // Collect the daemon's log for as long as it runs, so that a failing test can print it.
         std::thread::spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
                 if line.starts_with("ready ") {
@@ -73,7 +73,7 @@ impl Node {
         self.arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
     }
 
-    /// Starts the daemon, and kills it with SIGKILL after a delay, in any state.
+    /// Starts the daemon and kills it with SIGKILL after a delay, whether or not it is ready.
     pub(crate) fn start_and_kill(&self, after: Duration) {
         assert!(self.child.is_none(), "{} runs already", self.name);
         killed(command(&self.place, &self.data_dir, &self.arguments, &self.quic), after);
@@ -86,7 +86,7 @@ impl Node {
         child.wait().unwrap();
     }
 
-    /// Stops the daemon with SIGTERM. It must exit with 0.
+    /// Stops the daemon with SIGTERM, and asserts that it exits with 0.
     pub(crate) fn stop(&mut self) {
         self.signal("TERM");
         let mut child = self.child.take().unwrap();
@@ -95,7 +95,7 @@ impl Node {
         assert!(status.success(), "{}: {status}\n{}", self.name, self.log());
     }
 
-    /// Returns whether the daemon was started and not ended since.
+    /// Returns whether the daemon has been started and not stopped or killed since.
     pub(crate) fn runs(&self) -> bool {
         self.child.is_some()
     }
@@ -122,7 +122,7 @@ impl Drop for Node {
         if std::thread::panicking() {
             eprintln!("--- {} logged:\n{}", self.name, self.log());
         }
-        // The kill fails for a process that has already ended.
+        // The kill fails if the process has already exited.
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
@@ -130,21 +130,21 @@ impl Drop for Node {
     }
 }
 
-/// Starts a daemon that must fail to start, and returns its output.
+/// Starts a daemon that is expected to fail, and returns its output.
 #[track_caller]
 pub(crate) fn failed_start(data_dir: &Path, arguments: &[&str]) -> Outcome {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    // The daemon gets no standard input. If it does start, it therefore stops at once, with 0.
+    // Standard input is closed, so a daemon that does start exits immediately with 0.
     Outcome::of_command(&mut command(&Place::default(), data_dir, &arguments, "127.0.0.1:0"), "")
 }
 
-/// Starts a daemon without an existing fleet, and kills it after a delay.
+/// Starts a daemon that is not part of a `TestFleet`, and kills it after a delay.
 pub(crate) fn start_and_kill(data_dir: &Path, arguments: &[&str], after: Duration) {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     killed(command(&Place::default(), data_dir, &arguments, "127.0.0.1:0"), after);
 }
 
-/// Starts a daemon whose log goes to `log`. The test itself must find out when the daemon is ready.
+/// Starts a daemon with its log sent to `log`, without waiting for it to be ready.
 pub(crate) fn start_unheard(data_dir: &Path, arguments: &[&str], log: Stdio) -> Child {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     let mut command = command(&Place::default(), data_dir, &arguments, "127.0.0.1:0");
@@ -166,7 +166,7 @@ pub(crate) fn pass(time: Duration) {
 fn command(place: &Place, data_dir: &Path, arguments: &[String], listen: &str) -> Command {
     let mut command = place.command();
     without_settings(&mut command);
-    // The disk of the machine that tests may be nearly full.
+    // Disable the free-space reserve, because the test machine's disk may be nearly full.
     command.env("DRIFTLESS_CONTENT_KEEP_FREE", "0%");
     let tells = |flag: &str| arguments.iter().any(|argument| argument == flag);
     command.args(arguments).arg("--exit-with-stdin").arg("--data-dir").arg(data_dir);

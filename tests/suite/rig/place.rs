@@ -1,4 +1,4 @@
-//! The place of a node: this machine, or a network namespace behind a virtual cable.
+//! Where a test node runs: directly on this machine, under a file limit or fake clock, or in a network namespace.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -9,34 +9,35 @@ use driftless_core::testing::skipped;
 
 use super::driftless;
 
-/// The network interface of each namespace, besides loopback.
+/// Name of the veth interface in each namespace.
 const INTERFACE: &str = "eth0";
 
-/// The place of a node, and the address at which others reach it.
+/// The environment in which a test node runs, and the address at which others reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     namespace: Option<String>,
     pub(crate) address: IpAddr,
-    /// Most open files of a program at this place; the machine's limit unless given.
+    /// Open file limit for programs on this host, or `None` for the machine's own.
     files_max: Option<u32>,
-    /// The library of `faketime`, and the file from which it reads the time.
+    /// Path of the `faketime` library, and of the file from which it reads the time.
     clock: Option<(PathBuf, PathBuf)>,
 }
 
 impl Default for Place {
-    /// Returns this machine's loopback.
+    /// Returns this machine, reached over loopback.
     fn default() -> Self {
         Self { namespace: None, address: Ipv4Addr::LOCALHOST.into(), files_max: None, clock: None }
     }
 }
 
 impl Place {
-    /// Returns this machine, with a limit on open files.
+    /// Returns this machine with a limit on open files.
     pub(crate) fn with_files(files_max: u32) -> Self {
         Self { files_max: Some(files_max), ..Self::default() }
     }
 
-    /// Returns this machine, with a clock that a file sets in the format of `faketime`. Returns `None` without that.
+    /// Returns this machine with a clock that `file` sets, in `faketime`'s format. Returns `None` if `faketime` is not
+    /// installed.
     pub(crate) fn with_clock(file: &Path) -> Option<Self> {
         let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
         if !Path::new(&library).exists() {
@@ -46,7 +47,7 @@ impl Place {
         Some(Self { clock: Some((library.into(), file.to_owned())), ..Self::default() })
     }
 
-    /// Returns a command that starts the binary under test at this place.
+    /// Returns a command that runs the binary under test on this host.
     pub(crate) fn command(&self) -> Command {
         if let Some((library, file)) = &self.clock {
             let mut command = Command::new(driftless());
@@ -60,21 +61,21 @@ impl Place {
             return command;
         }
         let Some(namespace) = &self.namespace else { return Command::new(driftless()) };
-        // `ip` replaces itself with the program, so signals reach the program.
+        // `ip` execs the program, so signals reach the program directly.
         let mut command = Command::new("ip");
         command.args(["netns", "exec", namespace]).arg(driftless());
         command
     }
 }
 
-/// Two network namespaces with a virtual cable between them. Dropping the value removes them, also after a panic. All
-/// processes in them must end first.
+/// Two network namespaces connected by a veth pair. They are removed on drop, even after a panic, so all processes in
+/// them must exit first.
 pub(crate) struct Cable {
     ends: [Place; 2],
 }
 
 impl Cable {
-    /// Makes the namespaces and the cable. The error tells why that is not possible.
+    /// Creates the namespaces and the veth pair, or returns the reason why that is not possible.
     pub(crate) fn lay() -> Result<Self, String> {
         static LAID: AtomicU32 = AtomicU32::new(0);
         let number = LAID.fetch_add(1, Ordering::Relaxed);
@@ -84,7 +85,7 @@ impl Cable {
             files_max: None,
             clock: None,
         };
-        // From here on, dropping the value removes everything made so far.
+        // From here on, an early return drops `cable` and removes everything created so far.
         let cable = Self { ends: [end(1), end(2)] };
         let [one, other] = cable.namespaces();
         ip(&["netns", "add", one])?;
@@ -101,17 +102,17 @@ impl Cable {
         Ok(cable)
     }
 
-    /// Returns the two connected places.
+    /// Returns the hosts at the two ends.
     pub(crate) fn ends(&self) -> [Place; 2] {
         self.ends.clone()
     }
 
-    /// Takes the first end of the cable down. No packet passes after that.
+    /// Takes the link down, so that no packets pass.
     pub(crate) fn unplug(&self) {
         self.set("down");
     }
 
-    /// Brings the cable up again.
+    /// Brings the link up again.
     pub(crate) fn plug(&self) {
         self.set("up");
     }
@@ -129,8 +130,7 @@ impl Cable {
 impl Drop for Cable {
     fn drop(&mut self) {
         for namespace in self.namespaces() {
-            // The second namespace may not exist, if the first one failed. Its removal then fails without
-            // consequence.
+            // Ignore errors: a namespace may not exist if its creation failed.
             let _ = ip(&["netns", "delete", namespace]);
         }
     }

@@ -1,4 +1,4 @@
-//! TLS connections to a node's API, which tests hold open and write to directly.
+//! Raw TLS connections to a node's API, which tests keep open and write to directly.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,14 +11,14 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Connects from an address of this machine. Port 0 selects any port.
+/// Opens a TCP connection from the local address `from`. Port 0 selects any port.
 pub(crate) async fn connect(api: SocketAddr, from: SocketAddr) -> std::io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(from)?;
     socket.connect(api).await
 }
 
-/// Does the TLS handshake with a node, whose identity is in this directory.
+/// Performs the TLS handshake with a node, trusting the CA certificate in its `identity` directory.
 pub(crate) async fn shake_hands(
     identity: &Path,
     client: Option<ClientPem<'_>>,
@@ -30,7 +30,7 @@ pub(crate) async fn shake_hands(
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
-/// Opens a connection as the node's operator.
+/// Opens a TLS connection with the node's operator certificate.
 pub(crate) async fn as_operator(identity: &Path, api: SocketAddr) -> std::io::Result<TlsStream<TcpStream>> {
     let read = |name: &str| std::fs::read_to_string(identity.join(name)).unwrap();
     let certificates = read("operator.pem");
@@ -40,7 +40,7 @@ pub(crate) async fn as_operator(identity: &Path, api: SocketAddr) -> std::io::Re
     shake_hands(identity, Some(client), stream).await
 }
 
-/// Reads until the end of the answer's head, or of the connection.
+/// Reads until the end of the HTTP response headers or of the connection, and returns what was read.
 pub(crate) async fn answer_of(stream: &mut TlsStream<TcpStream>) -> String {
     let mut answer = vec![];
     let mut part = [0; 4_096];

@@ -1,16 +1,16 @@
-//! Which module imports which, read off the source.
+//! The import graph between modules, extracted from the source text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// A crate and the modules in it: `["driftless_core", "log", "rewrite"]`.
+/// A module path, starting with its crate: `["driftless_core", "log", "rewrite"]`.
 type Module = Vec<String>;
 
-/// The imports between the modules of all crates. Tests are left out.
+/// The import graph between the modules of all crates, excluding tests.
 pub(super) struct Imports(BTreeMap<Module, BTreeSet<Module>>);
 
 impl Imports {
-    /// Reads them. `crates` has the name and the source folder of each.
+    /// Builds the graph from `sources`. `crates` has each crate's name and source directory.
     pub(super) fn read(crates: &[(String, PathBuf)], sources: &[PathBuf]) -> Self {
         let mut files = BTreeMap::new();
         for file in sources {
@@ -25,19 +25,19 @@ impl Imports {
         let imports = files.iter().map(|(module, file)| {
             let named = named(&super::read(file));
             let found = named.iter().filter_map(|path| home(&files, &absolute(&files, module, path)?));
-            // A folder and what is in it belong together.
+            // Imports between a module and its own ancestors or descendants do not count.
             let others = found.filter(|other| !module.starts_with(other) && !other.starts_with(module));
             (module.clone(), others.collect())
         });
         Self(imports.collect())
     }
 
-    /// How many imports there are.
+    /// Returns the number of edges in the graph.
     pub(super) fn count(&self) -> usize {
         self.0.values().map(BTreeSet::len).sum()
     }
 
-    /// Modules that import themselves by way of others, with the imports that make it so.
+    /// Describes each import cycle: its modules, and the imports that form it.
     pub(super) fn cycles(&self) -> Vec<String> {
         let reached: BTreeMap<&Module, BTreeSet<&Module>> =
             self.0.keys().map(|module| (module, self.reached_from(module))).collect();
@@ -59,12 +59,12 @@ impl Imports {
     }
 }
 
-/// The module in which a path leads to something.
+/// Returns the module that contains the item at `path`.
 fn home(files: &BTreeMap<Module, PathBuf>, path: &[String]) -> Option<Module> {
     (1..=path.len()).rev().map(|length| path[..length].to_vec()).find(|module| files.contains_key(module))
 }
 
-/// A path as seen from its crate; `None` for what is not ours.
+/// Resolves a path used in `module` to an absolute one, or `None` if it is outside this workspace.
 fn absolute(files: &BTreeMap<Module, PathBuf>, module: &Module, path: &[String]) -> Option<Module> {
     let supers = path.iter().take_while(|part| *part == "super").count();
     let (base, rest) = match path.first()?.as_str() {
@@ -77,7 +77,7 @@ fn absolute(files: &BTreeMap<Module, PathBuf>, module: &Module, path: &[String])
     Some([base, rest].concat())
 }
 
-/// Every path that a file names outside of its tests, with groups written out.
+/// Returns every path that a file mentions outside its tests, with `{…}` groups expanded.
 fn named(text: &str) -> Vec<Module> {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let code: String = code.lines().map(|line| format!("{}\n", line.split("//").next().unwrap())).collect();
@@ -90,7 +90,7 @@ fn named(text: &str) -> Vec<Module> {
     paths
 }
 
-/// Reads a path at the beginning of a text, and returns what follows it.
+/// Parses a path at the start of `text` into `paths`, and returns the remaining text.
 fn path<'a>(text: &'a str, before: &[String], paths: &mut Vec<Module>) -> &'a str {
     let length = text.find(|c| !is_word(c)).unwrap_or(text.len());
     let so_far = [before, &[text[..length].to_owned()]].concat();

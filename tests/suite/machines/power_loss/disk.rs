@@ -1,7 +1,7 @@
-//! A disk in memory that records its requests: one FUSE file, for a loop device to sit on.
+//! An in-memory disk that records its requests: a single FUSE file that backs a loop device.
 //!
-//! The loop driver turns the file system's writes into writes of this file, and its cache flushes into `fsync`. The
-//! structures are those of `<linux/fuse.h>`.
+//! The loop driver turns the file system's writes into writes to this file, and its cache flushes into `fsync`. The
+//! structures follow `<linux/fuse.h>`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use super::{DISK_BYTES, run};
 
-/// The unit that the disk writes atomically.
+/// Size of the unit that the disk writes atomically.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
 const WRITE_BYTES_MAX: u32 = 128 << 10;
 const REQUEST_HEADER_BYTES: usize = 40;
-/// Size of `fuse_write_in`, after which the written bytes follow.
+/// Size of `fuse_write_in`, which precedes the written bytes.
 const WRITE_HEADER_BYTES: usize = 40;
 
 const FORGET: u32 = 2;
@@ -48,11 +48,11 @@ pub(super) enum Request {
 
 pub(super) struct Recorded {
     pub(super) request: Request,
-    /// The batches that the workload had acknowledged when the request arrived.
+    /// Number of batches that the workload had acknowledged when the request arrived.
     pub(super) acknowledged: u64,
 }
 
-/// The contents of a disk: a file, and the blocks that were written over it. Clones share both.
+/// Copy-on-write disk contents: a base file and the blocks written over it. Clones share both.
 #[derive(Clone)]
 pub(super) struct Image {
     base: Arc<File>,
@@ -68,7 +68,7 @@ impl Image {
         self.written.extend(blocks);
     }
 
-    /// Returns the whole blocks that cover a range, and where the range starts in them.
+    /// Returns the whole blocks that cover a byte range, and the range's offset within them.
     fn read_around(&self, offset: u64, bytes: usize) -> (Vec<u8>, usize) {
         let (first, start) = (offset / BLOCK_BYTES as u64, offset as usize % BLOCK_BYTES);
         let mut contents = vec![0; (start + bytes).next_multiple_of(BLOCK_BYTES)];
@@ -82,14 +82,15 @@ impl Image {
     }
 }
 
-/// An image that is served at a path.
+/// A disk image served through FUSE at a path.
 pub(super) struct Disk {
     path: PathBuf,
     server: JoinHandle<Vec<Recorded>>,
 }
 
 impl Disk {
-    /// Serves an image over an existing file. It records if given the file whose length counts acknowledgements.
+    /// Mounts `image` over the existing file `path`. Requests are recorded if `acknowledged` is given, a file whose
+    /// length is the number of acknowledged batches.
     pub(super) fn attach(path: &Path, image: Image, acknowledged: Option<File>) -> Self {
         let fuse = File::options().read(true).write(true).open("/dev/fuse").unwrap();
         let mut mount = Command::new("mount");
@@ -161,7 +162,7 @@ impl Server {
         let offset = || u64::from_ne_bytes(*arguments[8..].first_chunk().unwrap());
         let size = || u32::from_ne_bytes(*arguments[16..].first_chunk().unwrap());
         Some(match opcode {
-            // Version 7.22, no read-ahead, flags, the kernel's default queue lengths, and the largest write.
+            // Protocol 7.22, no read-ahead, flags, the kernel's default queue lengths, and the maximum write size.
             INIT => words(&[7, 22, 0, BIG_WRITES, 0, WRITE_BYTES_MAX]),
             GETATTR => {
                 // Validity in seconds and nanoseconds; inode, size, sectors and three times.

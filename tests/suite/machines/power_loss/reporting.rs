@@ -1,4 +1,4 @@
-//! A store that cannot guarantee durability says so: in the log, in `status`, and to an embedding program.
+//! A store that cannot guarantee durability reports it: in the log, in `status`, and to an embedding program.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

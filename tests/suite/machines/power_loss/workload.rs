@@ -1,7 +1,8 @@
-//! The life of a store in the current directory, and the model that says what it must hold after each batch.
+//! The power-loss workload for a store in the current directory, and the model of what it must contain after each
+//! batch.
 //!
-//! The life has several runs, each a process of its own. Together they create the store, reuse sled's segments many
-//! times, compact, restart after a kill and after a clean close, replace the engine's file by a copy, and migrate.
+//! The workload has several runs, each in its own process. Together they create the store, reuse sled's segments many
+//! times, compact, restart after a kill and after a clean close, replace the engine's file with a copy, and migrate.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,7 +20,8 @@ const STORE: &str = "data/store";
 /// The key under which each batch stores its own number, counted from 1.
 const LAST_BATCH: &[u8] = b"last batch";
 
-/// Applies the batches of one run. The length of standard input, a file, becomes the last acknowledged batch.
+/// Applies the batches of one run. Records the last acknowledged batch as the length of standard input, which is a
+/// file.
 pub(super) fn write(engine: StoreEngine, seed: u64, run: u64) {
     let acknowledged = File::from(std::io::stdin().as_fd().try_clone_to_owned().unwrap());
     match run {
@@ -47,7 +49,7 @@ pub(super) fn write(engine: StoreEngine, seed: u64, run: u64) {
             }
         }
         store.apply(batch).unwrap();
-        // Stretches without a flush, as in an import, let sled both grow its file and reuse segments.
+        // Stretches without a flush, as in an import, make sled both grow its file and reuse segments.
         if (step % 50 < 20 && random.chance(700)) || step == BATCHES_PER_RUN {
             store.flush().unwrap();
             acknowledged.set_len(number).unwrap();
@@ -58,13 +60,13 @@ pub(super) fn write(engine: StoreEngine, seed: u64, run: u64) {
     }
     assert!(run != 1 || compactions > 0);
     if run.is_multiple_of(2) {
-        // Like a kill, this leaves the store open.
+        // Exit without closing the store, as in a kill.
         std::process::exit(0);
     }
     store.close().unwrap();
 }
 
-/// Checks that the store holds exactly the batches up to an acknowledged or later one, and that it still works.
+/// Checks that the store contains exactly the batches up to `acknowledged` or a later one, and that it still works.
 pub(super) fn check(seed: u64, acknowledged: u64) {
     let open = || {
         DiskStore::open(Path::new(STORE), DiskOptions::default()).unwrap_or_else(|error| panic!("{error}"))
@@ -112,7 +114,7 @@ fn value(key: u64, number: u64, bytes: u64) -> Vec<u8> {
     text.repeat(1 + bytes as usize / text.len()).into_bytes()
 }
 
-/// Does what a restore with `cp` or `tar` does: the files keep their contents and lose their attributes.
+/// Simulates a restore with `cp` or `tar`: the files keep their contents but lose their attributes.
 fn replace_files_by_copies() {
     let entries =
         |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
