@@ -1,4 +1,4 @@
-//! Operations of a hub in the name of the fleet's authority.
+//! Operations that a hub performs on behalf of the fleet's authority: revocation, decommissioning and offline signing.
 
 pub(crate) mod decommission;
 pub(crate) mod offline;

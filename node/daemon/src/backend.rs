@@ -1,4 +1,4 @@
-//! The node's implementation of the API's backend.
+//! Implementation of the API's `Backend` trait for a running node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +28,9 @@ use super::status::lag;
 use super::status::own::hub_links;
 use crate::links::deliveries;
 
-/// Longest wait of a request for an edge's enrolment, and for its first catch-up on entries.
+/// Maximum time that a request for entries waits for the edge's enrolment, and again for its first catch-up on entries.
 const ENTRIES_WITHIN: Duration = Duration::from_secs(5);
-/// Interval at which such a request checks for the catch-up.
+/// Polling interval while a request waits for the first catch-up on entries.
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 
 impl Backend for Runtime {
@@ -67,7 +67,7 @@ impl Backend for Runtime {
         let now = clock::now_ms();
         let heard = self.presences().hub_ms;
         match self.identity().is_hub() {
-            // A hub takes writes itself, so its state counts as current.
+            // A hub accepts writes itself, so its state counts as current.
             true => Freshness { as_of_ms: Some(now), last_contact_ms: heard.or(Some(now)) },
             false => Freshness { as_of_ms: heard, last_contact_ms: heard },
         }
@@ -81,7 +81,7 @@ impl Backend for Runtime {
         let key = (namespace.to_owned(), site.to_owned());
         let own = self.local().site.as_ref() == Some(&key);
         match own {
-            // The site asks about itself.
+            // An edge's own site is always present.
             true => {
                 let now = Some(clock::now_ms());
                 Presence { last_seen_ms: now, is_connected: true, as_of_ms: now, ..Presence::default() }
@@ -118,7 +118,7 @@ impl Backend for Runtime {
 
     fn metrics(&self) -> Pending<'_, Vec<Metric>> {
         Box::pin(async move {
-            // A node that stops has no values to measure.
+            // A node that is stopping has no link metrics.
             let hub = self.identity().is_hub().then(|| self.identity().display_name());
             let links = self.owner.read_async(move |node| {
                 let mut links = lag::metrics(node);
@@ -208,7 +208,7 @@ impl Runtime {
     /// Waits until this node has caught up on its site's entries at least once.
     async fn wait_for_entries(&self) -> Result<(), StatusError> {
         let caught_up = async {
-            // A node that stops fails the request at its next step.
+            // If the node is stopping, the request fails at its next step.
             while !self.owner.read_async(|node| node.entries.has_caught_up()).await.unwrap_or(true) {
                 sleep(CATCH_UP_POLL).await;
             }
@@ -221,7 +221,7 @@ impl Runtime {
         })
     }
 
-    /// Refuses to sign for others with a revoked key.
+    /// Fails if this node's key is revoked, so that it issues no credentials with it.
     async fn check_key(&self) -> Result<(), StatusError> {
         let why = self.owner.read_async(|node| own_revocation::refuses(&node.replica)).await;
         let why = why.map_err(|error| StatusError::unavailable(error.to_string()))?;
@@ -258,7 +258,7 @@ impl Runtime {
                 Ok(json!({"healed": peer.unwrap_or_else(|| "all".to_owned()), "wasCut": healed}))
             }
             Operation::Compact { by } => {
-                tracing::info!(by, "the store is made small");
+                tracing::info!(by, "compacting the store");
                 self.compact().await
             }
             Operation::Tokens => self.tokens().await,

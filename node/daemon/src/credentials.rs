@@ -1,10 +1,10 @@
-//! Certificates and access tokens that the node refuses despite valid signatures.
+//! Revocation state of certificates and access tokens: those that the node rejects despite a valid signature.
 //!
-//! The node derives them from the fleet's documents after each change, and checks them at every request. So a
-//! revocation applies as soon as the node holds it. Until then, the node accepts the credential.
+//! The state is derived from the fleet's documents after each change and checked on every request, so a revocation
+//! takes effect on a node as soon as it has replicated there, and not before.
 //!
-//! Every check has to work from the scope `fleet` alone, because an edge replicates nothing of other sites. Hubs
-//! copy revocations that follow from a site's own scope into their status: see [`implied_revocations`].
+//! Every check must work from the `fleet` scope alone, because an edge replicates nothing of other sites. Hubs
+//! therefore copy revocations that follow from a site's own scope into their status: see [`implied_revocations`].
 
 pub(crate) mod access_tokens;
 pub(crate) mod hub_status;
@@ -37,33 +37,33 @@ use super::authority::revoke;
 use super::credentials::implied_revocations::key_prefix;
 use super::credentials::people::Row;
 
-/// The state of all credentials, according to the fleet's documents.
+/// Revocation state of all credentials, derived from the fleet's documents.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Credentials {
-    /// Keys whose access tokens are valid, and the names of their hubs.
+    /// Hub keys that may issue access tokens, each with its hub's name.
     hubs: BTreeMap<Author, String>,
-    /// Revoked keys, and whether credentials that they signed are refused too.
+    /// Revoked keys, each with whether the credentials that it issued are rejected too.
     revoked: BTreeMap<Author, bool>,
     /// Prefixes of the node keys that hubs list as [implied revocations](implied_revocations).
     implied: BTreeSet<String>,
-    /// Time of the last revocation of a site's node, in Unix seconds, by [`site_tag`]. It ends the older
+    /// Time of the last revocation of any node of a site, in Unix seconds, by [`site_tag`]. It invalidates older
     /// certificates of the site's local operators, unless they name a valid node key.
     sites: BTreeMap<String, u64>,
     /// Time of the last revocation of a hub, in Unix seconds.
     hub_revoked_at: u64,
-    /// Access tokens that were revoked.
+    /// Ids of revoked access tokens and certificates.
     withdrawn: BTreeSet<TokenId>,
-    /// People whose access was revoked, by the hash of their names. Credentials issued up to this time are
-    /// refused.
+    /// Revoked users, by the hash of their name, each with the Unix time in seconds up to which issued credentials are
+    /// rejected.
     people: BTreeMap<String, u64>,
-    /// Time of the newest status of a hub, in Unix seconds. Hubs list a revoked credential only until its end. So one
-    /// that ended before this time may be revoked.
+    /// Time of the newest hub status, in Unix seconds. Hubs list a revoked credential only until it expires, so one
+    /// that expired before this time may have been revoked.
     listed_at: u64,
     fleet: FleetId,
 }
 
 impl Credentials {
-    /// Reads the replica. Once a key was revoked, it looks at each enrolled one.
+    /// Derives the state from the replica. If any key has been revoked, this scans all enrolments.
     pub(crate) fn of(replica: &Held) -> Result<Self, StoreError> {
         let authority = replica.authority();
         let mut credentials = Self { fleet: replica.fleet(), ..Self::default() };
@@ -92,8 +92,8 @@ impl Credentials {
                 None => self.hub_revoked_at = revoked_at.max(self.hub_revoked_at),
             }
         }
-        // The authority knows of a revocation even if its document is damaged. A key whose enrolment no
-        // longer counts is treated like a revoked one.
+        // The authority state records a revocation even if its document is damaged. A key whose enrolment was
+        // invalidated is treated as revoked.
         let is_nobody = |key: &Author| authority.is_revoked(key) || authority.is_disowned(key);
         if authority.has_revocations() {
             for (key, _) in authority.enrolled().filter(|(key, _)| is_nobody(key)) {
@@ -112,7 +112,7 @@ impl Credentials {
             let known = self.people.entry(tag).or_default();
             *known = until.max(*known);
         }
-        // The other hubs derive these entries themselves, so those of a revoked hub are not needed.
+        // The other hubs derive these entries themselves, so those of a revoked hub are ignored.
         if self.hubs.values().any(|hub| hub == status.document.name()) {
             for (key, revocation) in implied_revocations::listed_in(&status.resource) {
                 self.implied.insert(key);
@@ -135,19 +135,19 @@ impl Credentials {
         if self.has_ended(&token.id, &token.issued()) { Err(AccessError::Revoked) } else { Ok(()) }
     }
 
-    /// Returns whether a token that was checked before is still valid.
+    /// Returns whether a token whose signature was already verified is still valid.
     fn counts(&self, token: &AccessToken) -> bool {
         self.hubs.contains_key(&token.issuer) && !self.has_ended(&token.id, &token.issued())
     }
 
-    /// Returns whether an operator revoked a credential of a person or a program.
+    /// Returns whether the credential of a user or service account was revoked, by id or by name.
     pub(crate) fn has_ended(&self, id: &TokenId, credential: &Issued) -> bool {
         self.withdrawn.contains(id)
             || credential.issued.unwrap_or(1) <= self.ended_until(&credential.user, &credential.roles)
     }
 
-    /// Returns the time up to which credentials with this name and these roles are refused, in Unix seconds;
-    /// 0 if none are.
+    /// Returns the Unix time in seconds up to which issued credentials with this name and these roles are rejected; 0
+    /// if none are.
     pub(crate) fn ended_until(&self, name: &str, roles: &[String]) -> u64 {
         if self.people.is_empty() {
             return 0;
@@ -157,13 +157,13 @@ impl Credentials {
         tags.filter_map(|tag| self.people.get(&tag).copied()).max().unwrap_or_default()
     }
 
-    /// Returns whether a remembered credential is still valid.
+    /// Returns whether a credential in this hub's list of known credentials is still valid.
     pub(crate) fn takes(&self, id: &TokenId, row: &Row) -> bool {
         let is_refused = |issuer: Author| !self.hubs.contains_key(&issuer) || self.refuses_issuer(&issuer);
         !self.has_ended(id, &row.issued) && !row.issuer.parse().is_ok_and(is_refused)
     }
 
-    /// Returns whether the signing key of certificates was revoked, with all that it signed.
+    /// Returns whether an issuer's key was revoked together with all credentials that it issued.
     pub(crate) fn refuses_issuer(&self, issuer: &Author) -> bool {
         self.revoked.get(issuer) == Some(&true)
     }
@@ -179,13 +179,14 @@ impl Credentials {
         self.refuses_issuer(issuer) || self.is_implied(key)
     }
 
-    /// Returns whether the holder of a certificate is refused. `node_key` is its [`operator_node_key`].
+    /// Returns whether a certificate must be rejected. `node_key` is its [`operator_node_key`].
     pub(crate) fn refuses(&self, peer: &PeerIdentity, node_key: Option<Author>) -> bool {
         let is_revoked = match &peer.principal {
             Principal::SiteOperator { namespace, site, .. } => {
                 let revoked_at = self.sites.get(&site_tag(&self.fleet, (namespace, site)));
                 let predates_revocation = revoked_at.is_some_and(|at| peer.issued_at() <= *at);
-                // A key that `rekey` retired ends the certificate only with a later revocation at its site.
+                // A key rotated out by `rekey` invalidates the certificate only together with a later revocation at its
+                // site.
                 node_key.map_or(predates_revocation, |key| {
                     self.is_implied(&key)
                         || self.revoked.get(&key).is_some_and(|is_lost| *is_lost || predates_revocation)
@@ -199,7 +200,7 @@ impl Credentials {
         is_revoked || self.revoked.contains_key(&peer.key) || self.refuses_issuer(&peer.issuer_key)
     }
 
-    /// Returns whether a certificate expired so early that hubs may have stopped listing its revocation.
+    /// Returns whether a certificate expired long enough ago that hubs may have stopped listing its revocation.
     fn is_outdated(&self, peer: &PeerIdentity) -> bool {
         peer.not_after < self.listed_at.min(now_seconds())
     }
@@ -209,7 +210,7 @@ impl Credentials {
     }
 }
 
-/// Returns the hash that stands for a site in documents that every site replicates.
+/// Returns the hash that identifies a site, without revealing its name, in documents that every site replicates.
 fn site_tag(fleet: &FleetId, (namespace, site): (&str, &str)) -> String {
     people::tag(fleet, &format!("{namespace}/{site}"))
 }
@@ -234,10 +235,9 @@ fn without_nodes(authority: &Authority) -> impl Iterator<Item = (String, String)
     without.into_iter().map(|(namespace, site)| (namespace.clone(), site.clone()))
 }
 
-/// Reads the documents of a kind, except damaged ones, which the store repairs later. So the node can start
-/// without them.
+/// Reads the documents of a kind, skipping damaged ones so that the node can start before they are repaired.
 ///
-/// It skips the further parts of a revocation, whose names contain a dot. They have no facts about
+/// It also skips the continuation parts of a revocation, whose names contain a dot, because they say nothing about
 /// credentials.
 fn readable(replica: &Held, kind: Kind) -> Result<Vec<View>, StoreError> {
     let mut views = vec![];
@@ -246,7 +246,7 @@ fn readable(replica: &Held, kind: Kind) -> Result<Vec<View>, StoreError> {
         match replica.get(&document) {
             Ok(view) => views.extend(view),
             Err(error @ StoreError::Damaged { .. }) => {
-                tracing::error!(%document, %error, "the node cannot read this document about credentials");
+                tracing::error!(%document, %error, "cannot read a document with credential revocations; skipping it");
             }
             Err(error) => return Err(error),
         }
@@ -254,20 +254,19 @@ fn readable(replica: &Held, kind: Kind) -> Result<Vec<View>, StoreError> {
     Ok(views)
 }
 
-/// Returns the access tokens that a hub's status lists as revoked, and the ends of their validity.
+/// Returns the credentials that a hub's status lists as revoked, each with its expiry time.
 pub(crate) fn withdrawn_in(status: &Value) -> impl Iterator<Item = (TokenId, u64)> {
     let tokens = status.pointer("/spec/withdrawnTokens").and_then(Value::as_object);
     tokens.into_iter().flatten().filter_map(|(id, expires)| Some((id.parse().ok()?, expires.as_u64()?)))
 }
 
-/// Returns whether a peer is the local operator of a node, by the key in its data directory.
+/// Returns whether a peer is this node's own local operator, whose key is in its data directory.
 fn is_own(node: &NodeIdentity, peer: &PeerIdentity) -> bool {
     peer.key == node.operator.key.public() && peer.principal == node.role.local_operator()
 }
 
 impl Runtime {
-    /// Identifies the holder of a certificate of the fleet. The returned function checks the credential at
-    /// each request.
+    /// Authenticates a client certificate chain. The returned callback rechecks for revocation on each call.
     pub(crate) fn holder_of_certificate(&self, chain: &[CertificateDer<'_>]) -> Option<Holder> {
         let peer = PeerIdentity::from_connection_certs(&self.identity().fleet, chain).ok()?;
         let node_key = chain.first().and_then(operator_node_key);
@@ -289,7 +288,7 @@ impl Runtime {
         }))
     }
 
-    /// Returns whether the node that made a bundle was revoked, by the rule that applies to sessions.
+    /// Returns whether the node that created a bundle is revoked, by the same rule as for peer sessions.
     pub(crate) async fn refuses_bundle_of(&self, maker: PeerIdentity) -> Result<bool, Stopping> {
         let is_distrusted = self.credentials().distrusts_node(&maker.key, &maker.issuer_key);
         let is_refused = self.owner.read_async(move |node| {
@@ -301,7 +300,7 @@ impl Runtime {
         is_refused.await.map_err(|_| Stopping)
     }
 
-    /// Returns the party that vouches for a credential.
+    /// Returns who issued a presented credential: this node's own data directory, this hub, or another.
     pub(crate) fn voucher_of(&self, shown: Shown<'_>) -> Voucher {
         let own = self.identity();
         let issuer = match shown {
@@ -315,7 +314,7 @@ impl Runtime {
         if issuer == Some(own.author()) { Voucher::Here } else { Voucher::Elsewhere }
     }
 
-    /// Identifies the holder of an access token.
+    /// Authenticates an access token. The returned callback rechecks for revocation and expiry on each call.
     pub(crate) fn holder_of_token(&self, text: &str) -> Result<Holder, AccessError> {
         let token = AccessToken::parse(text)?;
         self.credentials().check(self, &token)?;
@@ -337,7 +336,8 @@ impl Runtime {
         }))
     }
 
-    /// A token that was good when the site last heard a hub stays good until it hears one again.
+    /// Returns whether a token has expired. While a site is disconnected, a token that was valid at its last hub
+    /// contact stays valid.
     fn has_expired(&self, token: &AccessToken) -> bool {
         let time = self.time();
         let was_good = |heard: u64| {
@@ -345,7 +345,7 @@ impl Runtime {
                 && heard.max(self.credentials().listed_at) < token.expires
         };
         let stays_good = || !*time.is_linked.borrow() && time.clock.hub_heard().is_some_and(was_good);
-        // A hub without a battery starts in 1970.
+        // A hub without a battery-backed clock boots in 1970, so use its certificate's start time as a lower bound.
         now_seconds().max(self.identity().not_before) >= token.expires && !stays_good()
     }
 }

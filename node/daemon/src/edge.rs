@@ -1,15 +1,14 @@
-//! Tasks of an edge: it applies the desired configuration, and reports the state of its site.
+//! Edge tasks: applying the desired configuration, and reporting the state of the site.
 //!
-//! [`Applier`] watches the replica, and resolves the site's desired configuration after each relevant change.
-//! It renders the configuration as files, runs the operator's command, and then records the configuration as
-//! active.
+//! [`ConfigApplier`] watches the replica and resolves the site's desired configuration after each relevant change. It
+//! renders the configuration as files, runs the operator's command, and then records the configuration as active.
 //!
 //! [`Inventory`] reports the host, and the machines that an operator's command prints.
 //!
-//! Both write only documents of their own site, and only differences. They send no heartbeats.
+//! Both write only documents of their own site, and only when something changed; there are no heartbeats.
 //!
-//! This module reads files and clocks, and starts processes. [`driftless_fleet::desired`] computes the
-//! desired configuration.
+//! This module does the I/O with files, clocks and processes, while [`driftless_fleet::desired`] computes the desired
+//! configuration.
 
 mod apply;
 mod checkpoints;
@@ -48,13 +47,13 @@ pub use status::Condition;
 /// Options for applying a configuration, and for the inventory.
 #[derive(Debug, Clone, Default)]
 pub struct EdgeConfig {
-    /// Directory for the active configuration as files.
+    /// Directory into which the active configuration is rendered.
     pub render: Option<PathBuf>,
     /// Command to run after the files changed.
     pub on_change: Option<Hook>,
     /// Command that prints the site's machines.
     pub inventory_command: Option<String>,
-    /// Interval of looking at the host and running the inventory command; a minute by default.
+    /// Interval at which the host is inspected and the inventory command runs; one minute by default.
     pub inventory_every: Option<Duration>,
 }
 
@@ -70,7 +69,8 @@ impl From<&EdgeOptions> for EdgeConfig {
     }
 }
 
-/// Returns an edge's two tasks, which run beside its daemon, and a watch on its active configuration.
+/// Creates an edge's applier and inventory tasks, which run alongside its daemon, and a watch on its active
+/// configuration.
 pub fn tasks(place: Place, config: EdgeConfig) -> (Applier, Inventory, Active) {
     let (mut inventory, conditions) =
         Inventory::new(place.clone(), config.inventory_command, config.inventory_every);
@@ -79,7 +79,8 @@ pub fn tasks(place: Place, config: EdgeConfig) -> (Applier, Inventory, Active) {
     (applier, inventory, active)
 }
 
-/// Runs both tasks until the node stops. Passes the scopes that the site needs on to the engine.
+/// Runs both tasks until the node stops, and forwards the scopes that the site needs to the sync engine as its
+/// interest.
 pub async fn run(runtime: Runtime, applier: Applier, inventory: Inventory) {
     let backend: Arc<dyn Backend> = Arc::new(runtime.clone());
     let (interest, mut wanted) = watch::channel(BTreeSet::new());
@@ -95,18 +96,18 @@ pub async fn run(runtime: Runtime, applier: Applier, inventory: Inventory) {
     tokio::join!(applier.run(Arc::clone(&backend), interest), inventory.run(backend), ask);
 }
 
-/// Reads the replica on its owner's thread.
+/// Reads the replica on the writer thread.
 async fn read<T: Send + 'static>(
     backend: &dyn Backend,
     query: impl FnOnce(&Held) -> T + Send + 'static,
 ) -> Result<T, Stopping> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    // A task that was stopped no longer needs its answer.
+    // The receiver is gone if the calling task was cancelled.
     backend.read(Box::new(|held| drop(sender.send(query(held))))).await?;
     receiver.await.map_err(|_| Stopping)
 }
 
-/// Writes to the replica on its owner's thread. The writes are durable when this returns.
+/// Writes to the replica on the writer thread. The writes are durable when this returns.
 async fn write<T: Send + 'static>(
     backend: &dyn Backend,
     command: impl FnOnce(&mut Held) -> T + Send + 'static,

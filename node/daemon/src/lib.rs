@@ -1,24 +1,28 @@
-//! The daemons: a hub or an edge, started in an empty directory or with the data of an earlier run.
+//! The hub and edge daemons, which combine a replica, the sync engine and the HTTP API into a running node.
 //!
-//! [`start_hub`] and [`start_edge`] start a node, and return a [`Daemon`] that runs until it is stopped.
-//! [`run_hub`] and [`run_edge`] do so for a process, with signals. [`owner`] holds the state of the owner's
-//! thread.
+//! [`start_hub`] and [`start_edge`] start a node in an empty or existing data directory, and return a [`Daemon`] that
+//! runs until it is stopped. [`run_hub`] and [`run_edge`] do the same for a whole process, with signal handling. These
+//! functions, the [`options`] and [`edge`] are the entry points for embedding; the command line is in another crate.
 //!
-//! | module | what it does |
+//! One writer thread owns the replica and the sync engine (see [`owner`]), and commits writes with group commit. No
+//! client gets a response, and no peer an event, before it is durable. A node serves reads and its own writes without
+//! any peer.
+//!
+//! | module | purpose |
 //! | --- | --- |
-//! | `start` | brings a node up; restores one from a snapshot |
-//! | `links` | dials and accepts sessions, and carries their frames |
-//! | `enrolment` | enrols new nodes, renews certificates, revokes former keys |
-//! | `credentials` | checks certificates and tokens, and refuses revoked ones |
-//! | `entries` | tells whether programs can keep entries in the fleet |
-//! | `authority` | revokes keys and decommissions sites in the name of the fleet's authority |
-//! | `maintenance` | scrubs, compacts and prunes the store, keeps room on its disk, and keeps the content of releases |
-//! | `status` | shows operators the state of the node and its peers |
-//! | `backend` | answers the API |
+//! | `start` | starts a node, or restores one from a snapshot |
+//! | `links` | dials and accepts peer sessions, and transports their frames |
+//! | `enrolment` | enrols new nodes, renews certificates, revokes rotated keys |
+//! | `credentials` | authenticates certificates and tokens, and rejects revoked ones |
+//! | `entries` | determines whether the fleet supports key-value entries |
+//! | `authority` | revokes keys and decommissions sites on behalf of the fleet's authority |
+//! | `maintenance` | scrubs, compacts and prunes the store, manages free disk space, and fetches and evicts release content |
+//! | `status` | reports the state of the node and its peers |
+//! | `backend` | implements the API's backend |
 //! | [`edge`] | applies a site's configuration, and reports its machines |
 //!
-//! A start follows its dependencies. The node locks and opens the store, then loads its identity and its
-//! replica. It opens sockets, writes its own documents, and starts tasks. The line `ready` comes last.
+//! Startup proceeds in dependency order: lock and open the store, load the identity and the replica, open sockets,
+//! write the node's own documents, and start tasks. The `ready` line comes last.
 
 mod authority;
 mod backend;
@@ -37,7 +41,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-// These are paths of the first release, kept so that programs that use them still compile.
+// Deprecated re-exports, kept for source compatibility.
 #[doc(hidden)]
 pub use driftless_fleet::clock;
 #[doc(hidden)]

@@ -1,9 +1,7 @@
-//! Decommissions sites, in the name of the fleet's authority. Only a hub that holds the authority's key can
-//! do this.
+//! Decommissions sites on behalf of the fleet's authority. Only a hub that has the authority's key can do this.
 //!
-//! Every node drops all that it holds of the site, and the keys of the site's nodes are revoked. The site's
-//! own nodes keep their data on disk. Changes that operators made at an unreachable hub are dropped too, and
-//! that hub reports them.
+//! Every node deletes its data for the site, and the keys of the site's nodes are revoked. The site's own nodes keep
+//! their data on disk. Changes that operators made on a partitioned hub are dropped too, and that hub reports them.
 
 use driftless_api::{Backend as _, StatusError};
 use driftless_core::ids::Author;
@@ -17,23 +15,23 @@ use serde_json::{Value, json};
 use crate::Runtime;
 use crate::owner::Node;
 
-/// Time for which a hub reports dropped changes that were unknown to the decommissioning hub.
+/// How long a hub reports dropped changes that the decommissioning hub did not have, in milliseconds.
 const TOLD_FOR_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
-/// Maximum number of such changes in a condition; the hub's log lists more.
+/// Maximum number of dropped changes listed in a condition. The hub's log lists more.
 const NAMED_MAX: usize = 8;
 
-/// Request of a client.
+/// Body of `POST /v1/decommission`.
 #[derive(Debug, serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Request {
     sites: Vec<String>,
     namespace: Option<String>,
-    /// Includes sites whose nodes were heard a moment ago.
+    /// Whether to proceed even if a site's nodes were seen recently.
     #[serde(default)]
     online: bool,
     #[serde(default)]
     reason: String,
-    /// Checks the request, and changes nothing.
+    /// Whether to only validate the request.
     #[serde(default)]
     dry_run: bool,
 }
@@ -54,7 +52,7 @@ enum Refused {
 }
 
 impl Runtime {
-    /// Decommissions all of the sites, or none. The change is durable when this returns.
+    /// Decommissions the requested sites, all or none. The change is durable when this returns.
     pub(crate) async fn decommission(&self, request: Value, by: String) -> Result<Value, StatusError> {
         let bad = |error: &dyn std::fmt::Display| StatusError::bad_request(error.to_string());
         let request: Request = serde_json::from_value(request).map_err(|error| bad(&error))?;
@@ -95,7 +93,7 @@ fn decommission(
     if !replica.authors().any(|author| author == authority) {
         return Err(Refused::NoAuthority);
     }
-    // A node that still has to catch up would report unfetched events as unknown.
+    // A restored node that is still catching up would report events that it has not fetched yet as unknown.
     if let Some(why) = catch_up::waits(replica).map_err(WriteError::from)? {
         return Err(Refused::Restored(why));
     }
@@ -108,7 +106,7 @@ fn decommission(
         let name = format!("{}/{}", site.namespace(), site.name());
         if is_dry_run {
             done.push(json!({"site": name}));
-        // A site that is named twice is already gone the second time.
+        // A site that is listed twice is already gone the second time.
         } else if replica.holds_site(&site.scope()) {
             done.push(json!({"site": name, "events": replica.decommission(&write)?}));
         }
@@ -116,7 +114,8 @@ fn decommission(
     Ok(done)
 }
 
-/// Returns conditions about changes that were dropped with a site, but unknown where it was decommissioned.
+/// Returns conditions about local changes that were dropped with a site although the decommissioning hub did not have
+/// them.
 pub(crate) fn conditions(node: &Node) -> Vec<Value> {
     let unknown = node.replica.unknown_when_decommissioned().unwrap_or_else(|error| {
         tracing::error!(%error, "the list of changes that were dropped with decommissioned sites cannot be read");

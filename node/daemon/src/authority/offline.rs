@@ -1,9 +1,9 @@
-//! Offline signing for a fleet whose authority's key is not on this hub: prepares requests, and takes
-//! answers.
+//! Offline signing, for a fleet whose authority key is not on this hub: prepares signing requests, and imports the
+//! signed results.
 //!
-//! The hub stores requests of nodes until the authority has signed them, each as one small record. They come
-//! from hubs that want to join, and from nodes that retire a former key. It prepares requests of an
-//! administrator at once, and does not store them. See [`driftless_identity::SigningRequest`].
+//! Pending requests from nodes (hubs that want to join, and nodes that have rotated their key) are stored as small
+//! node-local records until the authority signs them. An administrator's requests are prepared immediately and not
+//! stored. See [`driftless_identity::SigningRequest`].
 
 use driftless_api::StatusError;
 use driftless_core::event::{ChainId, Event};
@@ -21,18 +21,18 @@ use super::refused::Refused;
 use crate::Runtime;
 use crate::credentials::join_tokens;
 
-/// Prefix of the records of waiting requests.
+/// Name prefix of the records of pending signing requests.
 const WAITING: &str = "waiting/";
-/// Field in the record of a joining hub that names its token.
+/// Field in a joining hub's pending record that contains the id of its join token.
 const TOKEN: &str = "token";
-/// Maximum size of such a record, in bytes.
+/// Maximum size of a pending record, in bytes.
 const WAITING_BYTES_MAX: usize = 96 * 1_024;
-/// Maximum number of bytes of waiting events in one request, so that a hub accepts the answer.
+/// Maximum total size of the events in one signing request, so that the signed result fits in an API request.
 const WAITING_SIGNED_BYTES_MAX: usize = 2 << 20;
-/// Prefix of the issuer certificates that the authority signed offline, by key.
+/// Name prefix of the records with issuer certificates that the authority signed offline, followed by the key.
 const ISSUER: &str = "issuer/";
 
-/// Reason why an answer of the authority was not taken.
+/// Reason why events signed by the offline authority were not imported.
 #[derive(Debug, thiserror::Error)]
 enum AnswerError {
     #[error(transparent)]
@@ -49,7 +49,7 @@ enum AnswerError {
     Store(#[from] StoreError),
 }
 
-/// Returns a request to sign the events of all these writes. Callers check that one request can hold them.
+/// Builds a signing request for the events of `writes`. The caller must ensure that they fit in one request.
 pub(crate) fn draft(replica: &Held, writes: &[Write]) -> Result<Value, Refused> {
     let events: Vec<Option<Event>> =
         writes.iter().map(|write| event(replica, write)).collect::<Result<_, _>>()?;
@@ -58,7 +58,7 @@ pub(crate) fn draft(replica: &Held, writes: &[Write]) -> Result<Value, Refused> 
 
 fn event(replica: &Held, write: &Write) -> Result<Option<Event>, Refused> {
     let mut random = [0; 16];
-    getrandom::fill(&mut random).map_err(|_| Refused::Request("the system gives no random numbers"))?;
+    getrandom::fill(&mut random).map_err(|_| Refused::Request("the system's random number generator failed"))?;
     let chain = ChainId { author: Author(replica.fleet().0), boot: Boot::of_hub(random) };
     Ok(replica.draft(write, chain)?)
 }
@@ -71,7 +71,7 @@ fn request(replica: &Held, events: Vec<Event>) -> Result<Value, Refused> {
     }
 }
 
-/// Returns a request to sign the events that nodes wait for, as many as fit.
+/// Builds a signing request for the pending requests of nodes, as many as fit.
 fn draft_waiting(replica: &Held, by: &str) -> Result<Value, Refused> {
     let mut events = vec![];
     let mut bytes = 0;
@@ -85,15 +85,15 @@ fn draft_waiting(replica: &Held, by: &str) -> Result<Value, Refused> {
                 events.extend(event);
             }
             Err(error) => {
-                tracing::warn!(document = %write.document, %error, "the request to the fleet's authority leaves this out");
+                tracing::warn!(document = %write.document, %error, "omitting this document from the signing request for the fleet's authority");
             }
         }
     }
     request(replica, events)
 }
 
-/// Stores that a hub waits to join. A token allows as many waiting hubs as it has uses, and none once it is
-/// revoked.
+/// Records a hub's pending request to join. A token allows as many pending hubs as it has uses left, and none once it
+/// is revoked.
 pub(crate) fn note_joining(
     replica: &mut Held,
     token: &TokenRecord,
@@ -114,7 +114,7 @@ pub(crate) fn note_joining(
     note_waiting(replica, key, &resource)
 }
 
-/// Stores that a node waits for the authority to write a resource about its key, or one part of several.
+/// Records a resource about `key`, or one part of it, that awaits the authority's signature.
 pub(crate) fn note_waiting(replica: &mut Held, key: &Author, resource: &Value) -> Result<(), StoreError> {
     forget_moot(replica)?;
     let part =
@@ -136,14 +136,14 @@ pub(crate) fn issuer(replica: &Held, key: &Author) -> Result<Option<CertificateD
 }
 
 impl Runtime {
-    /// Returns the request for all nodes that wait here.
+    /// Returns the signing request for all pending requests on this hub.
     pub(crate) async fn unsigned(&self, by: String) -> Result<Value, StatusError> {
         let drafted = self.owner.read_async(move |node| draft_waiting(&node.replica, &by));
         let drafted = drafted.await.map_err(|error| StatusError::unavailable(error.to_string()))?;
         drafted.map_err(|refused| StatusError::bad_request(refused.to_string()))
     }
 
-    /// Takes the events that the authority signed. They are durable when this returns.
+    /// Imports the events that the authority signed offline. They are durable when this returns.
     pub(crate) async fn take_signed(&self, answer: Value, by: String) -> Result<Value, StatusError> {
         let answer: SignedAnswer = serde_json::from_value(answer).map_err(|error| {
             StatusError::bad_request(format!("no answer of the fleet's authority: {error}"))
@@ -151,7 +151,7 @@ impl Runtime {
         let taken = self.owner.write_async(move |node| take(&mut node.replica, &answer));
         match taken.await.map_err(|error| StatusError::unavailable(error.to_string()))? {
             Ok((taken, known)) => {
-                tracing::warn!(by, taken, "the hub took events that the fleet's authority signed offline");
+                tracing::warn!(by, taken, "imported events that the fleet's authority signed offline");
                 Ok(json!({"taken": taken, "known": known}))
             }
             Err(AnswerError::Store(error) | AnswerError::Merge(MergeError::Store(error))) => {
@@ -178,13 +178,13 @@ fn waiting(replica: &Held, by: &str) -> Result<Vec<Write>, Refused> {
             (Kind::Revocation, "its node has a new key")
         };
         let named = resource["metadata"]["name"].as_str().unwrap_or_default();
-        let document = Document::new(kind, FLEET_NAMESPACE, named).expect("only good names are noted");
+        let document = Document::new(kind, FLEET_NAMESPACE, named).expect("only valid names are recorded");
         writes.push(Write::new(document, ChangeRequest::Put(resource), by, now_ms()).because(reason));
     }
     Ok(writes)
 }
 
-/// Merges an answer. Returns the numbers of new and of known events.
+/// Merges the signed events into the replica. Returns the numbers of new and duplicate events.
 fn take(replica: &mut Held, answer: &SignedAnswer) -> Result<(u64, u64), AnswerError> {
     let records = answer.records(replica.fleet())?;
     let issuers = answer.issuers()?;
@@ -202,14 +202,14 @@ fn take(replica: &mut Held, answer: &SignedAnswer) -> Result<(u64, u64), AnswerE
     Ok((merged.accepted, merged.duplicates))
 }
 
-/// Returns the record with a name.
+/// Reads the pending record `name`.
 fn noted(replica: &Held, name: &str) -> Result<Value, StoreError> {
     let bytes = replica.local(name)?.unwrap_or_default();
     serde_json::from_slice(&bytes)
         .map_err(|error| StoreError::Damaged { key: None, reason: format!("{name}: {error}") })
 }
 
-/// Returns whether a waiting request has been signed, or its token was revoked.
+/// Returns whether a pending request is obsolete, because it has been signed or its join token was revoked.
 fn is_moot(replica: &Held, name: &str, resource: &Value) -> Result<bool, StoreError> {
     let key = name.strip_prefix(WAITING).and_then(|key| key.split('.').next()?.parse().ok());
     let Some(key) = key else { return Ok(true) };
@@ -221,7 +221,7 @@ fn is_moot(replica: &Held, name: &str, resource: &Value) -> Result<bool, StoreEr
     Ok(replica.authority().is_enrolled(&key) || token.is_none_or(|token| token.is_revoked()))
 }
 
-/// Deletes requests that no longer wait.
+/// Deletes obsolete pending requests.
 fn forget_moot(replica: &mut Held) -> Result<(), StoreError> {
     for name in replica.local_names(WAITING)? {
         if is_moot(replica, &name, &noted(replica, &name)?)? {

@@ -1,10 +1,10 @@
-//! Errors of operations in the name of the fleet's authority.
+//! Errors of revocation and offline signing.
 
 use driftless_core::replica::WriteError;
 use driftless_core::store::StoreError;
 use driftless_identity::SIGNED_TOGETHER_MAX;
 
-/// Reason why nothing was revoked.
+/// Reason why a revocation or a signing request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error("{0}")]
@@ -34,7 +34,7 @@ pub(crate) enum Refused {
     Write(#[from] WriteError),
 }
 
-/// Converts an error of the store.
+/// Wraps a store error.
 pub(crate) fn failed(error: StoreError) -> Refused {
     Refused::Write(error.into())
 }

@@ -1,10 +1,11 @@
-//! Revokes keys, in the name of the fleet's authority. Only a hub that holds the authority's key can do this.
+//! Revokes keys on behalf of the fleet's authority. Only a hub that has the authority's key can do this.
 //!
-//! A revocation lists the key's events that this hub holds. They stay effective on every node, in any order
-//! of arrival. For a hub's key it also names the last events, so that the key cannot replace them. All other
-//! events of the key are void, earlier and later ones. Sessions of the key end where the revocation arrives.
+//! A revocation lists the key's events that this hub has stored. Those stay valid on every node, regardless of arrival
+//! order, and all other events of the key, earlier or later, are invalidated. For a hub's key it also pins the ids of
+//! the last events, so that the key cannot replace them. A node closes its sessions with the key when the revocation
+//! arrives.
 //!
-//! If the key wrote at thousands of sites, several documents revoke it, and the hub writes them together.
+//! If the key wrote to thousands of sites, the list is split over several documents, which the hub writes together.
 
 use std::collections::BTreeMap;
 
@@ -23,16 +24,16 @@ use super::offline;
 use super::refused::{Refused, failed};
 use crate::Runtime;
 
-/// Number of digits of a key in the name of its revocation.
+/// Number of hex digits of a key in the name of its revocation.
 const KEY_DIGITS: usize = 16;
-/// Maximum number of lists in one revocation that also name the last events, for some 32,000 sites. With
-/// names, more would not fit into one answer of an offline authority.
+/// Maximum number of lists for which a revocation also pins the ids of the last events, enough for about 32,000 sites.
+/// More would not fit in one response of an offline authority.
 const NAMED_LISTS_MAX: usize = 32;
 
 /// Annotation of a revocation that names the node: `HUB` or `NAMESPACE/SITE.NODE`.
 const NODE_ANNOTATION: &str = "driftless.dev/node";
 
-/// Request of a client, which names keys by their holders.
+/// Body of `POST /v1/revoke`, which selects keys by hub, by site or explicitly.
 #[derive(Debug, serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Request {
@@ -42,13 +43,13 @@ pub(super) struct Request {
     /// One node of the site; the default is all of them.
     node: Option<String>,
     key: Option<String>,
-    /// Withdraws all events of the key.
+    /// Whether to invalidate all events of the key, including those already stored.
     #[serde(default)]
     nothing_stands: bool,
-    /// Accepts that no key is left to revoke.
+    /// Whether to succeed even if no unrevoked key matches.
     #[serde(default)]
     if_any: bool,
-    /// Prepares the events for an offline authority, and revokes nothing.
+    /// Whether to return a signing request for an offline authority instead of revoking.
     #[serde(default)]
     prepare: bool,
     #[serde(default)]
@@ -56,7 +57,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Returns whether the request means a key with this enrolment.
+    /// Returns whether the request selects this key and enrolment.
     fn names(&self, key: &Author, enrolment: &Enrolment) -> bool {
         match enrolment {
             _ if self.key.is_some() => self.key.as_deref() == Some(key.to_string().as_str()),
@@ -77,12 +78,12 @@ impl Request {
     }
 }
 
-/// The revocation of a key.
+/// Revocation of one key, before it is written.
 pub(crate) struct Revocation {
     pub(crate) key: Author,
     /// Enrolment of the key.
     pub(crate) name: Enrolment,
-    /// Events of the key that stay effective, with one list for each document.
+    /// Events of the key that stay valid, with one list per revocation document.
     pub(crate) lists: Vec<List>,
     /// Whether certificates and tokens that the key signed stay valid.
     pub(crate) issued_stands: bool,
@@ -131,7 +132,8 @@ fn revoke(replica: &mut Held, request: &Request, own: Author, by: &str) -> Resul
     Ok(json!({"revoked": revoked}))
 }
 
-/// Withdraws again the tokens that a revoked hub had withdrawn. Otherwise, the tokens would be valid again.
+/// Copies a revoked hub's token revocations into this hub's status, because the tokens would otherwise become valid
+/// again.
 fn keep_withdrawn(replica: &mut Held, revocation: &Revocation, own: Author, by: &str) -> Result<(), Refused> {
     let Enrolment::Hub { name } = &revocation.name else { return Ok(()) };
     let own = replica.authority().counted(&own).find_map(|enrolment| match enrolment {
@@ -140,17 +142,18 @@ fn keep_withdrawn(replica: &mut Held, revocation: &Revocation, own: Author, by: 
     });
     let Some(own) = own else { return Ok(()) };
     let left = crate::credentials::people::withdraw_for(replica, &own, name, by);
-    // A hub can be revoked even if it claims more withdrawals than fit.
+    // The hub must be revocable even if it lists more token revocations than fit.
     match left.map_err(|error| Refused::Tokens(error.to_string()))? {
         0 => {}
         left => {
-            tracing::warn!(hub = name, left, "access tokens that this hub had withdrawn may be good again")
+            tracing::warn!(hub = name, left, "access tokens that the revoked hub had revoked may be valid again")
         }
     }
     Ok(())
 }
 
-/// Revokes the former key of a node. A hub without the authority's key stores the request instead.
+/// Revokes a node's former key after rotation. A hub without the authority's key records a pending request instead, and
+/// returns `NoAuthority`.
 pub(crate) fn write(replica: &mut Held, revocation: &Revocation, by: &str) -> Result<(), Refused> {
     let writes = revocation.writes(replica, "the node has a new key", by)?;
     if holds_authority(replica) {
@@ -171,23 +174,24 @@ fn sign(replica: &mut Held, mut write: Write) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Returns whether this node signs for the fleet's authority.
+/// Returns whether this node has the key of the fleet's authority.
 pub(crate) fn holds_authority(replica: &Held) -> bool {
     let authority = Author(replica.fleet().0);
     replica.authors().any(|author| author == authority)
 }
 
-/// Returns the revocations that a request needs.
+/// Builds the revocations for the keys that a request selects.
 fn wanted(replica: &Held, request: &Request, own: Author) -> Result<Vec<Revocation>, Refused> {
     request.check().map_err(Refused::Request)?;
-    // The revocation keeps the events that this node holds. A restored node does not hold all of them yet.
+    // A revocation preserves the events that this node has stored, and a restored node does not have all of them yet.
     if let Some(why) = catch_up::waits(replica).map_err(WriteError::from)?.filter(|_| !request.nothing_stands)
     {
         return Err(Refused::Restored(why));
     }
     let authority = replica.authority();
     let enrolled = authority.enrolled();
-    // An explicitly named key may be revoked again, to withdraw more of its events and all that it signed.
+    // An explicitly named key may be revoked again, to invalidate more of its events and all credentials that it
+    // issued.
     let is_open = |key: &Author| request.key.is_some() || !authority.is_revoked(key);
     let meant = enrolled.filter(|(key, enrolment)| request.names(key, enrolment) && is_open(key));
     let keys: BTreeMap<Author, Enrolment> = meant.map(|(key, enrolment)| (*key, enrolment.clone())).collect();
@@ -204,8 +208,7 @@ fn wanted(replica: &Held, request: &Request, own: Author) -> Result<Vec<Revocati
     Ok(revocations.collect())
 }
 
-/// Returns the time at which a revocation of this name was written, in Unix seconds; see
-/// [`Revocation::writes`].
+/// Returns the time in the name of a revocation document, in Unix seconds; see [`KeyRevocation::writes`].
 pub(crate) fn revoked_at(name: &str) -> u64 {
     name.rsplit_once('-').and_then(|(_, seconds)| seconds.parse().ok()).unwrap_or_default()
 }
@@ -219,7 +222,7 @@ pub(crate) fn revoked_site(revocation: &Value) -> Option<(&str, &str)> {
     Some((namespace, node.split_once('.')?.0))
 }
 
-/// Returns the key that the fleet's documents show for a name.
+/// Returns the key that is currently enrolled for a hub or node name.
 pub(crate) fn holder(replica: &Held, name: &Enrolment) -> Option<Author> {
     let document = match name {
         Enrolment::Hub { name } => Document::new(Kind::Hub, FLEET_NAMESPACE, name),
@@ -227,7 +230,7 @@ pub(crate) fn holder(replica: &Held, name: &Enrolment) -> Option<Author> {
             Document::new(Kind::Member, namespace, &format!("{site}.{node}"))
         }
     };
-    // If the store fails, no key is found, and the node stops soon after.
+    // A store failure yields no key here, and stops the node soon after.
     let view = replica.get(&document.ok()?).ok()??;
     view.resource.pointer("/spec/key")?.as_str()?.parse().ok()
 }
@@ -241,7 +244,7 @@ impl Revocation {
         }
     }
 
-    /// Returns the name of the node for people.
+    /// Returns the node's display name: `HUB` or `NAMESPACE/SITE.NODE`.
     fn node(&self) -> String {
         match &self.name {
             Enrolment::Hub { name } => name.clone(),

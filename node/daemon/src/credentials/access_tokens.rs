@@ -1,8 +1,8 @@
-//! Access tokens that this hub minted, and those that it revoked.
+//! Issues and revokes access tokens.
 //!
-//! A token is valid without any record. This hub alone keeps records, for `token list`, until the tokens
-//! expire. To revoke a token, the hub lists it in its own `HubStatus`, which reaches the whole fleet. The
-//! entry is dropped once the token would have expired.
+//! A token is self-contained and valid without any record. Only the issuing hub keeps one, for `token list`, until the
+//! token expires. To revoke a token, the hub lists it in its own `HubStatus`, which replicates to the whole fleet, and
+//! drops the entry once the token would have expired.
 
 use driftless_api::{Right, StatusError};
 use driftless_core::replica::{ChangeRequest, Write, WriteError};
@@ -19,9 +19,9 @@ use crate::Runtime;
 
 /// Default validity of a token, in seconds: 30 days.
 const SECONDS: u64 = 30 * 24 * 60 * 60;
-/// Maximum number of revoked tokens of one hub that would otherwise still be valid.
+/// Maximum number of revoked but unexpired credentials that one hub lists.
 pub(super) const WITHDRAWN_MAX: usize = 1_000;
-/// Prefix of the records' names.
+/// Name prefix of the node-local records of access tokens.
 pub(crate) const PREFIX: &str = "access/";
 
 /// A hub's record of an access token.
@@ -39,7 +39,7 @@ struct Record {
     at: Option<String>,
 }
 
-/// Request of `token create --user`, in the format of the API.
+/// API request body of `token create --user`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Request {
@@ -68,7 +68,7 @@ pub(crate) enum WithdrawError {
 }
 
 impl Runtime {
-    /// Mints an access token and returns `{id, token, expires}`. Its record is durable by then.
+    /// Issues an access token and returns `{id, token, expires}` once its record is durable.
     pub(crate) async fn mint_access(&self, request: Value, by: String) -> Result<Value, StatusError> {
         let request: Request =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
@@ -82,7 +82,7 @@ impl Runtime {
         });
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| StatusError::internal(error.to_string()))?;
-        // The new token must be younger than the last revocation of this person's access, and clocks differ.
+        // Despite clock skew, the new token must be dated after the last revocation of this user.
         let ended_until = self.credentials().ended_until(&request.user, &request.roles);
         let now = now_seconds().max(ended_until.saturating_add(1));
         let times = (now, request.ttl_seconds.unwrap_or(SECONDS));
@@ -100,8 +100,8 @@ impl Runtime {
         Ok(answer)
     }
 
-    /// Parses a request to revoke a token. It holds the id of a token that was minted here, or a whole access
-    /// token.
+    /// If `text` is a whole access token, verifies it and returns its id and expiry. Returns `None` for anything else,
+    /// such as a token id.
     pub(crate) fn access_named(&self, text: &str) -> Result<Option<(TokenId, u64)>, StatusError> {
         if !text.starts_with(ACCESS_PREFIX) {
             return Ok(None);
@@ -138,7 +138,7 @@ fn records(replica: &Held) -> Result<Vec<(TokenId, Record)>, StoreError> {
     Ok(records)
 }
 
-/// Returns the valid tokens that were minted here, in the format of `token list`.
+/// Returns the unexpired access tokens that this hub issued, in the format of `token list`, each with its issue time.
 pub(crate) fn rows(replica: &Held, hub: &str) -> Result<Vec<(u64, Value)>, StoreError> {
     let now = now_seconds();
     let status = replica.get(&status_of(hub))?;
@@ -163,7 +163,7 @@ pub(crate) fn issued(replica: &Held) -> Result<Vec<(TokenId, Issued)>, StoreErro
     Ok(records(replica)?.into_iter().map(issued).collect())
 }
 
-/// Revokes credentials by their ids, as many as fit.
+/// Revokes credentials by id. Fails with `TooMany` if they do not all fit, after revoking those that do.
 pub(crate) fn end(
     replica: &mut Held,
     hub: &str,
@@ -176,7 +176,7 @@ pub(crate) fn end(
     }
 }
 
-/// Revokes a token in the whole fleet. `expires` is given for a token of another hub.
+/// Revokes a token fleet-wide. `expires` must be given for a token that another hub issued.
 pub(crate) fn withdraw(
     replica: &mut Held,
     hub: &str,

@@ -1,4 +1,4 @@
-//! Revoked credentials in the status of a hub.
+//! Reads and maintains the lists of revoked credentials in a `HubStatus`.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use super::withdrawn_in;
 /// Field of the status that lists implied revocations of nodes.
 pub(super) const REVOKED_NODES: &str = "revokedNodes";
 
-/// Returns people whose access was revoked according to a hub's status, by the hash of their names.
-/// Credentials issued up to the given time are refused, in Unix seconds.
+/// Returns the revoked users in a hub's status, as the hash of the name and the Unix time in seconds up to which issued
+/// credentials are rejected.
 pub(crate) fn ended_in(status: &Value) -> impl Iterator<Item = (String, u64)> {
     let people = status.pointer("/spec/people").and_then(Value::as_object);
     people.into_iter().flatten().filter_map(|(tag, until)| Some((tag.clone(), until.as_u64()?)))
 }
 
-/// Returns these people in the format of the status, without those whose credentials have all expired.
+/// Returns the revoked users of a status as JSON, omitting those whose affected credentials have all expired.
 pub(crate) fn still_ended(status: &Value) -> Value {
     let now = now_seconds();
     json!(
@@ -39,8 +39,8 @@ pub(crate) fn status(replica: &Held, hub: &str) -> Result<Value, StoreError> {
     }))
 }
 
-/// Adds the still relevant entries about credentials to a hub's status. They are revoked tokens, revoked
-/// nodes, and people whose access was revoked or reduced.
+/// Copies the entries that are still relevant from a hub's stored status into `status`: revoked tokens, revoked nodes
+/// and revoked users.
 pub(crate) fn with_access(replica: &Held, hub: &str, mut status: Value) -> Result<Value, StoreError> {
     let known = replica.get(&status_of(hub))?;
     let withdrawn = known.iter().flat_map(|view| withdrawn_in(&view.resource));

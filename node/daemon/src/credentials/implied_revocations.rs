@@ -1,9 +1,10 @@
 //! Revocations that have no `Revocation` document, published for the edges of other sites.
 //!
-//! A node's key also ends when its site is decommissioned, or when its enrolment is voided with the hub that wrote
-//! it. Both facts are in the site's own scope, which other sites do not replicate. Hubs therefore list such keys in
-//! their `HubStatus` until the certificates of those nodes have expired. Any hub can derive the list from its
-//! replica, so it needs no authority key and also covers sites that an older release decommissioned.
+//! A node's key also becomes invalid when its site is decommissioned, or when its enrolment is invalidated by the
+//! revocation of the hub that wrote it. Both facts are in the site's own scope, which other sites do not replicate.
+//! Hubs therefore list such keys in their `HubStatus` until the certificates of those nodes have expired. Any hub can
+//! derive the list from its replica, so it needs no authority key and also covers sites that an older release
+//! decommissioned.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use super::hub_status::{REVOKED_NODES, status, status_of};
 use super::{Credentials, site_tag};
 use crate::Runtime;
 
-/// Maximum number of keys in the status of one hub, at some 65 bytes each. Other hubs list further ones.
+/// Maximum number of keys in one hub's status, at about 65 bytes each. Other hubs list the rest.
 const LISTED_MAX: usize = 1_000;
 /// Number of hex digits by which an entry names a key.
 const KEY_DIGITS: usize = 16;
@@ -33,7 +34,7 @@ const LISTED_SECONDS: u64 = LEAF_LIFETIME.as_secs() + 30 * 24 * 60 * 60;
 /// Minimum time between two scans of the enrolments.
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 
-/// An entry of the list, which is keyed by [`key_prefix`].
+/// Entry in a hub's list of implied revocations, keyed by [`key_prefix`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(String, u64)", into = "(String, u64)")]
 pub(super) struct ImpliedRevocation {
@@ -70,7 +71,7 @@ pub(crate) async fn publish(runtime: Runtime) {
             ),
             // A hub that has just joined may write once its enrolment arrives.
             Ok(_) | Err(WriteError::Forbidden(_)) => {}
-            Err(error) => tracing::warn!(%error, "edges have not been told of decommissioned nodes yet"),
+            Err(error) => tracing::warn!(%error, "cannot publish the list of decommissioned nodes to edges yet"),
         }
         sleep(SCAN_EVERY).await;
         if changes.changed().await.is_err() {

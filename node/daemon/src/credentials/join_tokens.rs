@@ -1,4 +1,4 @@
-//! Join tokens that this hub minted. Each has one record in the store, which is never replicated.
+//! Issues and revokes join tokens. Each has one node-local record on the issuing hub, which is never replicated.
 //!
 //! For access tokens, see [`super::access_tokens`].
 
@@ -19,7 +19,7 @@ use crate::enrolment::second_machine::Existing;
 
 /// Default validity of a token.
 const LIFETIME: Duration = Duration::from_secs(3_600);
-/// Prefix of the records' names.
+/// Name prefix of the node-local records of join tokens.
 const PREFIX: &str = "token/";
 
 fn name(id: TokenId) -> String {
@@ -39,7 +39,7 @@ pub(crate) fn store(replica: &mut Held, record: &TokenRecord) -> Result<(), Stor
     replica.set_local(&name(record.id()), Some(record.to_bytes()))
 }
 
-/// Returns whether a revoked node of `site` joined with a token, which may thus still be on the lost machine.
+/// Returns whether a token was used by a node of `site` that was revoked as lost, and so may still be on that machine.
 pub(crate) fn is_exposed(
     replica: &Held,
     credentials: &Credentials,
@@ -58,8 +58,8 @@ fn all(replica: &Held) -> Result<Vec<TokenRecord>, StoreError> {
     ids.filter_map(|id| load(replica, id).transpose()).collect()
 }
 
-/// Request of `token create`, in the format of the API: `role`, `site` or `newSites`, `namespace`, `region`,
-/// `labels`, `uses`, `ttlSeconds`.
+/// API request body of `token create` for a join token: `role`, `site` or `newSites`, `namespace`, `region`, `labels`,
+/// `uses`, `ttlSeconds`.
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Request {
@@ -76,7 +76,7 @@ struct Request {
 }
 
 impl Runtime {
-    /// Mints a token and returns `{id, token, expires, warning}`. Its record is durable by then.
+    /// Issues a join token and returns `{id, token, expires, warning}` once its record is durable.
     pub(crate) async fn mint(&self, request: Value) -> Result<Value, StatusError> {
         let request: Request =
             serde_json::from_value(request).map_err(|error| StatusError::bad_request(error.to_string()))?;
@@ -172,7 +172,8 @@ impl Runtime {
         Ok(json!({"tokens": rows.into_iter().map(|(_, row)| row).collect::<Vec<_>>()}))
     }
 
-    /// Revokes a token: one that was minted here by its id, an access token of any hub by its text.
+    /// Revokes a token, given either the id of one that this hub issued, or the full text of an access token from any
+    /// hub.
     pub(crate) async fn revoke_token(&self, named: &str, by: String) -> Result<Value, StatusError> {
         let (id, expires) = match self.access_named(named)? {
             Some((id, expires)) => (id, Some(expires)),

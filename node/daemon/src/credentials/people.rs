@@ -1,15 +1,14 @@
-//! People and programs with credentials: their names, the last use of each credential, and the end of their
-//! access.
+//! Tracks the credentials of users and service accounts, with their last use, and revokes their access.
 //!
-//! This hub's list is one record of its own, which is never replicated. It holds credentials that this hub
+//! The list of known credentials is one node-local record that is never replicated. It contains those that this hub
 //! issued, and those of other hubs that were used here.
 //!
-//! Facts for all nodes are in this hub's `HubStatus`. It lists the ids of revoked credentials. It also lists
-//! people whose access was revoked, and refuses their credentials issued up to that time. This covers
-//! credentials that the hub has never seen. Names are stored as hashes, because every site holds them.
+//! Revocations are published in this hub's `HubStatus`, both by credential id and by user name. Revoking a name rejects
+//! all its credentials issued up to that time, including any that the hub has never seen. Names are hashed, because
+//! every site replicates the status.
 //!
-//! Two namespaces can each have a user of one name. A revocation is therefore either for the name in the whole fleet,
-//! or for the credentials of that name that give access to one namespace.
+//! Two namespaces can each have a user of the same name, so a revocation applies either to the name fleet-wide, or only
+//! to its credentials with access to one namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,27 +34,27 @@ use super::hub_status::{ended_in, status_of};
 use super::withdrawn_in;
 use crate::Runtime;
 
-/// Interval at which a hub looks for certificates that were made from its data directory.
+/// Interval at which a hub polls for notes about certificates that were issued directly from its data directory.
 const LOOK: Duration = Duration::from_secs(1);
-/// Pause after a failure to take one up.
+/// Pause after a failure to import those notes.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// Interval at which the times of last use are stored. A restart loses no more than this.
+/// Interval at which last-use times are persisted, and hence the most that a restart loses.
 const KEPT_EVERY_MS: u64 = 10 * 60 * 1_000;
-/// Maximum number of remembered credentials. Beyond it, the one that was unused for longest is dropped.
+/// Maximum number of known credentials. Beyond it, the least recently used is evicted.
 const REMEMBERED_MAX: usize = 4_096;
-/// Name of the record that holds the list.
+/// Name of the node-local record with the list of known credentials.
 pub(crate) const RECORD: &str = "people";
-/// Maximum number of people whose access a hub lists as revoked. Every node stores some 60 bytes for each.
+/// Maximum number of revoked users that a hub lists. Every node stores about 60 bytes for each.
 const ENDED_MAX: usize = 1_000;
-/// Number of digits of the hash of a name.
+/// Number of hex digits in the hash of a name.
 const TAG_DIGITS: usize = 16;
 
-/// Record of a credential.
+/// Entry in a hub's list of known credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Row {
     #[serde(flatten)]
     pub(crate) issued: Issued,
-    /// Name of the issuing hub; the next field is its key at that time, in hex.
+    /// Name of the issuing hub. `issuer` is its key at the time of issue, in hex.
     pub(crate) hub: String,
     pub(crate) issuer: String,
     /// Time of the last use at this node, in milliseconds since 1970.
@@ -68,11 +67,11 @@ impl Row {
     }
 }
 
-/// Every credential of people and programs that this node knows.
+/// All credentials of users and service accounts that this node knows of.
 #[derive(Debug, Default)]
 pub(crate) struct People {
     memory: Mutex<Memory>,
-    /// Notes of certificates that cannot be read or removed. A task holds the lock while it imports notes.
+    /// Certificate notes that cannot be read or removed. The lock also serialises imports of notes.
     skipped_notes: tokio::sync::Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -118,19 +117,21 @@ impl Memory {
     }
 }
 
-/// Returns the hash that stands for a name in documents that every site holds.
+/// Returns the hash that identifies a name, without revealing it, in documents that every site replicates.
 pub(crate) fn tag(fleet: &FleetId, name: &str) -> String {
     let mut hasher = blake3::Hasher::new_derive_key("driftless person v1");
     hasher.update(&fleet.0).update(name.as_bytes());
     hasher.finalize().to_hex()[..TAG_DIGITS].to_owned()
 }
 
-/// Returns the hash that stands for a name's credentials with a role in a namespace, or with a fleet-wide role.
+/// Returns the hash that identifies a name's credentials with a role in `namespace`, or with a fleet-wide role for
+/// `None`.
 pub(crate) fn role_tag(fleet: &FleetId, name: &str, namespace: Option<&str>) -> String {
     tag(fleet, &format!("{name}@{}", namespace.unwrap_or_default()))
 }
 
-/// Records in this hub's status that credentials of some people are refused if issued up to a time.
+/// Publishes revocations by name in this hub's status. Each is a name hash and the time up to which issued credentials
+/// are rejected.
 fn end(
     replica: &mut Held,
     hub: &str,
@@ -146,7 +147,8 @@ fn end(
     while people.len() > ENDED_MAX {
         tracing::warn!(
             ENDED_MAX,
-            "the list of people without access is full, so the first of them may use old credentials again"
+            "the list of revoked users is full; the oldest entry is dropped, and its old credentials become \
+             valid again"
         );
         let first = people.iter().min_by_key(|(_, until)| **until).map(|(tag, _)| tag.clone());
         first.map(|tag| people.remove(&tag));
@@ -156,7 +158,7 @@ fn end(
     replica.write(Write::new(document, ChangeRequest::Put(status), by, now_ms())).map(|_| ())
 }
 
-/// Takes over the revocations of people's access from a hub whose own status may no longer count.
+/// Copies the user revocations from `former`, the status of a hub that is being revoked, into this hub's status.
 pub(crate) fn take_over(replica: &mut Held, hub: &str, former: &Value, by: &str) -> Result<(), WriteError> {
     let now = now_seconds();
     let ended: Vec<_> =
@@ -164,8 +166,8 @@ pub(crate) fn take_over(replica: &mut Held, hub: &str, former: &Value, by: &str)
     if ended.is_empty() { Ok(()) } else { end(replica, hub, by, ended) }
 }
 
-/// Returns whether later roles reduce earlier ones: they give some of the earlier rights, but not all. Roles
-/// for other namespaces, and additional rights, reduce nothing.
+/// Returns whether `later` roles are a downgrade of `earlier` ones: they grant some of the earlier rights, but not all.
+/// Roles in other namespaces and additional rights are not a downgrade.
 fn is_lowered(earlier: &[String], later: &[String]) -> bool {
     type Role<'a> = (Right, Option<&'a str>);
     fn role(text: &str) -> Option<Role<'_>> {
@@ -182,13 +184,14 @@ fn is_lowered(earlier: &[String], later: &[String]) -> bool {
     })
 }
 
-/// Takes up certificates that are made from a hub's data directory, and stores the times of last use.
+/// Background task that imports certificates issued from the hub's data directory, and periodically persists last-use
+/// times.
 pub(crate) async fn watch(runtime: Runtime) {
     loop {
         let is_complete = runtime.import_notes().await;
         let is_due = runtime.people().with(|memory| now_ms() >= memory.kept_ms + KEPT_EVERY_MS);
         if is_due && let Err(error) = runtime.keep_people().await {
-            tracing::warn!(%error, "the times at which credentials were last used were not stored");
+            tracing::warn!(%error, "cannot persist the last-use times of credentials");
         }
         sleep(if is_complete { LOOK } else { LOOK_AGAIN }).await;
     }
@@ -196,7 +199,7 @@ pub(crate) async fn watch(runtime: Runtime) {
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Lists certificates from their notes, and revokes earlier ones that gave their holders more rights.
+/// Adds certificates to the list from their notes, and revokes earlier ones that gave the same users more rights.
 async fn take_up(runtime: &Runtime) -> Result<(), Failure> {
     let mut skipped = runtime.people().skipped_notes.lock().await;
     let waiting = notes(&runtime.renewals().data_dir, &mut skipped)?;
@@ -234,8 +237,8 @@ async fn take_up(runtime: &Runtime) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether a certificate revokes an earlier one of its holder. Local operators never match, because
-/// every hub uses one name for its own.
+/// Returns whether the certificate `later` supersedes `earlier` by downgrading the same user. Local operators never
+/// match, because all hubs use the same name for theirs.
 fn replaces(later: &Issued, earlier: &Issued) -> bool {
     let is_certificate = |issued: &Issued| issued.kind == "Certificate";
     later.user == earlier.user
@@ -246,12 +249,12 @@ fn replaces(later: &Issued, earlier: &Issued) -> bool {
         && is_lowered(&earlier.roles, &later.roles)
 }
 
-/// Reads the list of an earlier run. The node also starts without a valid list.
+/// Loads the persisted list of known credentials. A corrupt list is logged and replaced by an empty one.
 pub(crate) fn remembered(replica: &Held) -> Result<People, StoreError> {
     let bytes = replica.local(RECORD)?;
     let rows = bytes.map(|bytes| serde_json::from_slice::<BTreeMap<String, Row>>(&bytes)).transpose();
     let rows = rows.unwrap_or_else(|error| {
-        tracing::error!(%error, "the list of people with access cannot be read and begins again");
+        tracing::error!(%error, "the list of known credentials cannot be read; starting with an empty one");
         None
     });
     let rows = rows.into_iter().flatten().filter_map(|(id, row)| Some((id.parse().ok()?, row))).collect();
@@ -259,23 +262,23 @@ pub(crate) fn remembered(replica: &Held) -> Result<People, StoreError> {
 }
 
 impl Runtime {
-    /// Adds the certificates that were just issued from the data directory to the list. Returns whether the list
-    /// is complete.
+    /// Adds newly issued certificates from the data directory to the list. Returns whether that succeeded.
     async fn import_notes(&self) -> bool {
         let taken = take_up(self).await;
         if let Err(error) = &taken {
-            tracing::warn!(%error, "the list of people with certificates of this hub is not complete yet");
+            tracing::warn!(%error, "cannot import the notes about certificates issued by this hub; the list of credentials is \
+                 incomplete");
         }
         taken.is_ok()
     }
 
-    /// Returns the current list in the format of its record.
+    /// Returns the current list of known credentials, serialised as in its record.
     pub(crate) async fn encode_people(&self) -> String {
         self.import_notes().await;
         self.people().with(|memory| memory.encode())
     }
 
-    /// Stores the list. It is durable when this returns.
+    /// Persists the list of known credentials. It is durable when this returns.
     async fn keep_people(&self) -> Result<(), Failure> {
         let rows = self.people().with(|memory| {
             memory.kept_ms = now_ms();
@@ -288,7 +291,7 @@ impl Runtime {
         Ok(kept.await??)
     }
 
-    /// Answers for `/v1/access`.
+    /// Serves the operations of `/v1/access`.
     pub(crate) async fn manage_people(&self, operation: PeopleOperation) -> Result<Value, StatusError> {
         match operation {
             PeopleOperation::List => self.list_people().await,
@@ -296,7 +299,7 @@ impl Runtime {
         }
     }
 
-    /// Returns every valid credential that this node knows.
+    /// Returns every unexpired credential that this node knows of, including revoked ones.
     async fn credentials_known(&self) -> Result<BTreeMap<TokenId, Row>, StatusError> {
         self.import_notes().await;
         let identity = self.identity();
@@ -328,14 +331,14 @@ impl Runtime {
     async fn revoke_person(&self, user: String, by: String) -> Result<Value, StatusError> {
         let (name, namespace) = user.split_once('@').map_or((&*user, None), |(name, at)| (name, Some(at)));
         if !is_label(name) || !namespace.is_none_or(is_label) {
-            return Err(StatusError::bad_request(format!("{user:?} is no name of a person or program")));
+            return Err(StatusError::bad_request(format!("{user:?} is not a valid name of a user or service account")));
         }
         if !self.identity().is_hub() {
             return Err(StatusError::bad_request("hubs end access, and this node is an edge: ask a hub"));
         }
         let hub = self.identity().display_name();
         let now = now_seconds();
-        tracing::warn!(by, name, namespace, "the access of a person or a program ends");
+        tracing::warn!(by, name, namespace, "revoking the access of a user or service account");
         // Each known credential is also revoked by its id. This covers issuers with wrong clocks, and nodes
         // of the first release, which check only ids.
         let mut known = self.credentials_known().await?;
@@ -349,7 +352,7 @@ impl Runtime {
             Some(_) => vec![role_tag(&fleet, name, namespace), role_tag(&fleet, name, None)],
             None => vec![tag(&fleet, name)],
         };
-        // The name comes first, so that a list of ids that other users have filled cannot prevent a revocation.
+        // Revoke by name first, so that a list of ids that other users have filled cannot prevent the revocation.
         let ended = self.owner.write_async(move |node| {
             end(&mut node.replica, &hub, &by, tags.into_iter().map(|tag| (tag, now)))?;
             let known = known.into_iter().map(|(id, row)| (id, row.issued.expires));
@@ -363,7 +366,7 @@ impl Runtime {
                 WithdrawError::TooMany
             )));
         }
-        // Credentials that are issued from the next second on are valid.
+        // Wait for the next second, so that credentials issued after this returns are valid.
         while now_seconds() <= now {
             sleep(Duration::from_millis(20)).await;
         }
@@ -371,11 +374,11 @@ impl Runtime {
     }
 }
 
-/// Takes over the revocations of a hub whose own status may no longer count. Otherwise, its revoked
-/// credentials would be valid again.
+/// Copies the token and user revocations of the hub `former`, which is being revoked, into this hub's status. Its
+/// revoked credentials would otherwise become valid again.
 ///
-/// Returns the number of tokens that did not fit. At most half of the room is used, so that this hub can
-/// revoke more.
+/// Returns the number of tokens that did not fit. At most half of the list's capacity is used, so that this hub can
+/// still revoke others.
 pub(crate) fn withdraw_for(
     replica: &mut Held,
     hub: &str,

@@ -1,19 +1,19 @@
-//! The applier: makes the desired configuration active.
+//! The applier: an edge's reconcile loop, which makes the desired configuration active.
 //!
 //! Each round has these steps:
 //!
-//! 1. Read the changes of the replica, and resolve the site if they can matter. During a catch-up, the site resolves
-//!    from the last complete state and its own writes.
-//! 2. If the desired configuration is not active, and no hold, missing `content` or window delays it, apply it (`take_up`).
-//!    The site's `cluster` gets its `goal` by the same rules.
+//! 1. Read the replica's changes, and resolve the site if they can affect it. During a catch-up, the site resolves from
+//!    the last complete state and its own writes.
+//! 2. Activate the desired configuration (`activation`), unless it is already active or delayed by a hold, missing
+//!    `content` or a maintenance window. The site's `cluster` gets its desired state by the same rules.
 //! 3. Observe each `target`, and report or restore `drift`.
 //! 4. Report the result in the site's status.
 //! 5. Wait for the next change.
 //!
 //! Changes that arrive while a command runs are handled together afterwards.
 //!
-//! The active configuration changes only if every step succeeds. A failure becomes a condition of the site.
-//! The edge tries again with growing pauses, until another configuration is desired.
+//! The active configuration changes only if every step succeeds. A failure becomes a condition of the site, and the
+//! edge retries with exponential backoff until another configuration is desired.
 
 pub(super) mod active;
 pub(super) mod check;
@@ -63,22 +63,22 @@ use host::Host;
 use take_up::{Failure, goal};
 use target::{Health, Refusal, Target};
 
-/// First pause after a failure; each further one is twice as long.
+/// Initial backoff after a failure; it doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_secs(3);
-/// Interval at which a waiting change looks at the clock. Windows open at full minutes.
+/// Interval at which a delayed change rechecks the clock, because maintenance windows open on full minutes.
 const DELAY_MS: u64 = 60_000;
-/// Time for which changes are gathered, so that a burst is applied once.
+/// Debounce time, so that a burst of changes is applied once.
 const SETTLE: Duration = Duration::from_millis(20);
-/// Pause after resolving, as a multiple of its duration. While an edge fetches its first events, this leaves
-/// most of the processor to that.
+/// Pause after resolving, as a multiple of the time that it took. This leaves most of the CPU to replication while an
+/// edge fetches its first events.
 const REST: u32 = 4;
 /// Maximum pause after resolving.
 const REST_MAX: Duration = Duration::from_secs(2);
 
-/// File in the data directory that keeps two `--on-change` commands from running together.
+/// Lock file in the data directory that prevents two `--on-change` commands from running concurrently.
 const LOCK_FILE: &str = "on-change.lock";
 
-/// Makes the desired configuration active, at one edge.
+/// Task that makes an edge's desired configuration active.
 #[derive(Debug)]
 pub struct Applier {
     place: Place,
@@ -88,7 +88,7 @@ pub struct Applier {
     /// Signals that the node is about to stop.
     ending: watch::Receiver<bool>,
     retry_first: Duration,
-    /// The task that keeps content. A program that runs the applier alone has none.
+    /// Channel to the task that fetches content; `None` if a program runs the applier on its own.
     keeper: Option<Keeper>,
     pub(crate) line: Arc<ClusterLine>,
 }
@@ -114,18 +114,17 @@ impl Applier {
         (applier, active)
     }
 
-    /// Makes `--on-change` commands wait until the command of an earlier run with this data directory has
-    /// ended.
+    /// Makes `--on-change` commands wait for any that a previous run of the edge with this data directory left running.
     pub(crate) fn wait_for_earlier_runs(&mut self, data_dir: &Path) {
         self.host.lock = Some(data_dir.join(LOCK_FILE));
     }
 
-    /// Sets the command that checks the application.
+    /// Sets the application's health check command.
     pub fn check_with(&mut self, check: Option<Check>) {
         self.host.check = check.map(Checking::new);
     }
 
-    /// Lets the applier say which content the site wants, and see how much of it is there.
+    /// Connects the applier to the content task, so that it can request the site's content and see download progress.
     pub(crate) fn keep_content_with(
         &mut self,
         wanted: watch::Sender<Option<Arc<maintenance::content::Wanted>>>,
@@ -134,16 +133,16 @@ impl Applier {
         self.keeper = Some(Keeper { wanted, holdings: content.holdings.subscribe() });
     }
 
-    /// Returns a sender that ends the applier in an orderly way. After `true`, the applier finishes its
-    /// current work, with the `--on-change` command, and then closes the channel.
+    /// Returns a sender for graceful shutdown. After `true` is sent, the applier finishes its current work, including
+    /// the `--on-change` command, and then closes the channel.
     pub(crate) fn ending(&mut self) -> watch::Sender<bool> {
         let (sender, ending) = watch::channel(false);
         self.ending = ending;
         sender
     }
 
-    /// Publishes the configuration that was active when the node last ran. The caller does this before the
-    /// API answers; otherwise [`Self::run`] does it.
+    /// Publishes the configuration that was active when the node last ran. Call it before the API starts serving;
+    /// otherwise [`Self::run`] does it.
     pub async fn restore(&self, backend: &dyn Backend) -> Result<(), Stopping> {
         match read(backend, goal::load).await? {
             Ok(None) => {}
@@ -168,7 +167,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Runs until the node stops. Sends changes of the scopes that the node wants to `interest`.
+    /// Runs until the node stops, and sends the scopes that the site needs to `interest` whenever they change.
     pub async fn run(self, backend: Arc<dyn Backend>, interest: watch::Sender<BTreeSet<Scope>>) {
         let run = async {
             let mut run = Run::begin(self, backend, interest).await?;
@@ -182,7 +181,7 @@ impl Applier {
     }
 }
 
-/// A running applier.
+/// State of the applier's reconcile loop.
 struct Run {
     applier: Applier,
     backend: Arc<dyn Backend>,
@@ -199,15 +198,15 @@ struct Run {
     has_hook: bool,
     cluster: Cluster,
     has_cluster: bool,
-    /// The goal that the cluster has, and why a desired one waits.
+    /// Desired cluster state that was last handed to the cluster. `goal_delay` says why a newer one is waiting.
     goal: Option<Config>,
     goal_delay: Option<Refusal>,
-    /// Why the desired configuration waited in the last round.
+    /// Why the desired configuration was delayed in the last round.
     delay: Option<Refusal>,
     health: Health,
     drift: Drift,
-    /// Whether the application has the active configuration: the last `--on-change` command was for it, and
-    /// ended with 0.
+    /// Whether the application is known to have the active configuration: the last `--on-change` command was for it and
+    /// exited with 0.
     application_agrees: bool,
     failure: Option<Failure>,
     hook: Option<Value>,
@@ -216,7 +215,7 @@ struct Run {
 }
 
 impl Run {
-    /// Continues where the last run ended or was killed.
+    /// Restores the loop's state from the previous run, even one that was killed.
     async fn begin(
         mut applier: Applier,
         backend: Arc<dyn Backend>,
@@ -239,7 +238,7 @@ impl Run {
         });
         let has_hook = applier.host.hook.is_some();
         let active = applier.published.borrow().clone().map(Config::from);
-        // The last run may have ended before it reported its last successful command.
+        // The previous run may have ended before reporting its last successful command.
         let taken_up =
             active.as_ref().filter(|_| is_taken_up).map(|active| hook::report(active.hash(), &Ok(())));
         let hook = hook.filter(|_| has_hook).map(|said| taken_up.unwrap_or(said));
@@ -291,7 +290,7 @@ impl Run {
         *self.applier.ending.borrow()
     }
 
-    /// Reads the latest changes, and resolves the site if they can matter. It takes one turn of the owner.
+    /// Reads the latest changes and resolves the site if they can affect it, in a single read of the replica.
     async fn take_changes(&mut self) -> Result<(), Stopping> {
         self.positions.borrow_and_update();
         let place = self.applier.place.clone();
@@ -304,13 +303,13 @@ impl Run {
         let mut reported = self.reported.take();
         let query = move |held: &Held| {
             let news = follower.look(held);
-            // After a revocation, the site's status may still hold reports of a revoked node.
+            // After a revocation, the site's status may still contain reports of a revoked node.
             let mut is_report_old = news.authority_changed;
-            // At the first round, or after too many changes, everything may have changed.
+            // In the first round, or after too many changes, assume that everything has changed.
             let mut matters = catch_up.follow(held) | news.documents.is_none();
             matters |= held.is_catching_up() && news.authority_changed;
             for document in news.documents.into_iter().flatten() {
-                // A backlog changes the complete state only when it is confirmed, but a hold counts at once.
+                // A backlog enters the complete state only once it is confirmed, but a hold takes effect immediately.
                 let is_visible =
                     !held.is_catching_up() || document.is_site_written() || document.kind() == Kind::Site;
                 matters |= is_visible
@@ -339,7 +338,7 @@ impl Run {
         Ok(())
     }
 
-    /// Writes changes of this node's report to the site's status.
+    /// Writes this node's report to the site's status if it has changed.
     async fn report(&mut self) -> Result<(), Stopping> {
         let report = Report {
             active: self.active.as_ref().map(Config::summary),
@@ -366,7 +365,7 @@ impl Run {
         let now_ms = self.backend.now_ms();
         let said = report.clone();
         match write(&*self.backend, move |held| status::write(held, &place, &said, now_ms)).await? {
-            // The node has not received its enrolment yet, and reports later.
+            // The node has not received its enrolment yet, and will report in a later round.
             Err(WriteError::Forbidden(_)) => {}
             Err(error) => {
                 tracing::warn!(%error, "the site's status could not be written");
@@ -390,7 +389,7 @@ impl Run {
         conditions
     }
 
-    /// Waits for the next reason to run a round.
+    /// Waits for the next trigger of a round.
     async fn wait(&mut self) -> Result<(), Stopping> {
         let now_ms = self.backend.now_ms();
         let delay = (self.delay.is_some() || self.goal_delay.is_some() || self.wanted.content.has_windows())
@@ -457,7 +456,7 @@ fn can_matter(place: &Place, document: &Document) -> bool {
             namespace == place.namespace && document.kind() != Kind::Rollout
         }
         ScopeKind::Site { namespace, site } => {
-            // The status holds claims. No selector matches machines or drift reports.
+            // The status contains the claims that selectors match. No selector matches machines or drift reports.
             let kind = matches!(document.kind(), Kind::Site | Kind::Override | Kind::SiteStatus);
             kind && namespace == place.namespace && site == place.site
         }

@@ -1,7 +1,7 @@
-//! The active configuration, stored on the node itself.
+//! Persists the active configuration in a node-local record.
 //!
-//! The node does not derive it from the current replica. So it survives a restart without network, the
-//! removal of a profile, and a failed resolution.
+//! It is not derived from the current replica, so it survives a restart without a network, the removal of a profile,
+//! and a failed resolution.
 
 use std::sync::Arc;
 
@@ -13,22 +13,23 @@ use driftless_format::time::rfc3339;
 use driftless_identity::principal::Place;
 use serde_json::{Value, json};
 
-/// Name of the node's own record of the active configuration.
+/// Name of the node-local record with the active configuration.
 const KEY: &str = "active";
 /// Name of the record with the BLAKE3 hash of [`KEY`]. Older releases replace that record without updating this one.
 const CHECKSUM: &str = "active-checksum";
-/// Name of the record that an `--on-change` command may have given the application another configuration.
+/// Name of the marker record that says an `--on-change` command may have given the application a configuration other
+/// than the active one.
 const TAKING_UP: &str = "taking-up";
-/// Maximum number of profiles in a site's status, highest priority first. With names of any length, they fit
-/// into one value.
+/// Maximum number of profiles in a site's status, keeping those of highest priority. This many fit in one value
+/// whatever their names' length.
 const PROFILES_REPORTED_MAX: usize = 256;
 
-/// A configuration that was applied, or is to be applied.
+/// Resolved configuration of a site, active or desired.
 #[derive(Debug, Clone, PartialEq)]
 pub(in crate::edge) struct Config(Arc<Value>);
 
 impl Config {
-    /// Takes the configuration from a resolution.
+    /// Builds the configuration from a resolution.
     pub(in crate::edge) fn new(place: &Place, resolution: &Resolution) -> Self {
         let profiles = resolution.profiles.iter();
         let profiles: Vec<Value> = profiles
@@ -76,8 +77,8 @@ impl Config {
         })
     }
 
-    /// Returns the configuration with the profiles of `other` and its own time, if only the profiles or
-    /// revisions differ.
+    /// Returns `other` with this configuration's `appliedAt`, if the two have the same hash but different profiles or
+    /// revisions.
     pub(in crate::edge) fn with_profiles_of(&self, other: &Self) -> Option<Self> {
         if self.hash() != other.hash() || self.0["profiles"] == other.0["profiles"] {
             return None;
@@ -106,7 +107,7 @@ pub(in crate::edge) fn load(held: &Held) -> Result<Option<Config>, StoreError> {
     }
 }
 
-/// Stores the active configuration, and that the application has it. Both are durable when this returns.
+/// Stores the active configuration and clears the activation marker. Both are durable when this returns.
 pub(in crate::edge) fn store(held: &mut Held, config: &Config) -> Result<(), StoreError> {
     let record = config.0.to_string().into_bytes();
     held.set_locals(vec![(CHECKSUM, Some(checksum(&record))), (KEY, Some(record)), (TAKING_UP, None)])
@@ -133,8 +134,7 @@ fn checksum(record: &[u8]) -> Vec<u8> {
     blake3::hash(record).as_bytes().to_vec()
 }
 
-/// Records that the application may have another configuration from now on. The record is durable when this
-/// returns.
+/// Durably marks that an activation has started, so that the application may no longer have the active configuration.
 pub(in crate::edge) fn take_up(held: &mut Held, config: &Config) -> Result<(), StoreError> {
     if is_being_taken_up(held)? {
         Ok(())
@@ -143,12 +143,13 @@ pub(in crate::edge) fn take_up(held: &mut Held, config: &Config) -> Result<(), S
     }
 }
 
-/// Records that the application has the active configuration.
+/// Clears the activation marker, which records that the application has the active configuration.
 pub(in crate::edge) fn taken_up(held: &mut Held) -> Result<(), StoreError> {
     if is_being_taken_up(held)? { held.set_local(TAKING_UP, None) } else { Ok(()) }
 }
 
-/// Returns whether the application may have another configuration than the active one.
+/// Returns whether an activation was started but not completed, so that the application may not have the active
+/// configuration.
 pub(in crate::edge) fn is_being_taken_up(held: &Held) -> Result<bool, StoreError> {
     Ok(held.local(TAKING_UP)?.is_some())
 }

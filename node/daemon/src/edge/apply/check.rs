@@ -1,7 +1,7 @@
-//! The operator's `--check` command, which tells whether the application works and what it runs.
+//! Runs the operator's `--check` command, which reports the application's health and the configuration that it runs.
 //!
-//! Exit code 0 means healthy. The command may print `values` and `apps` as JSON or YAML, in the form of
-//! `config.json`. The edge compares the paths that both the output and the configuration have.
+//! Exit code 0 means healthy. The command may print `values` and `apps` as JSON or YAML, in the format of
+//! `config.json`. The edge then checks for drift at the paths that both the output and the configuration have.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use super::hook::environment;
 use super::target::{Health, Observation, Refusal};
 use crate::edge::command::{self, Keep, Order};
 
-/// The source of differences that the command shows.
+/// Source name of the drift that the check command detects.
 pub(super) const SOURCE: &str = "check";
 const PASSED: Health = Health::Healthy("CheckPassed");
-/// Most bytes that the command may print.
+/// Maximum size of the command's output, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
-/// Pause between two runs while the application starts.
+/// Interval between checks during the grace period.
 const STARTING_EVERY: Duration = Duration::from_secs(1);
 
-/// A command that checks the application.
+/// Health check command of the site's application, and its timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Check {
@@ -34,19 +34,19 @@ pub struct Check {
     pub every: Duration,
     /// Time limit of a run; 10 seconds by default.
     pub timeout: Duration,
-    /// Time that the application gets to pass the check after a change; 30 seconds by default.
+    /// Grace period after a change in which the application may fail the check; 30 seconds by default.
     pub grace: Duration,
 }
 
 impl Check {
-    /// Makes a check with the default times.
+    /// Creates a check with the default timing.
     pub fn new(command: impl Into<String>) -> Self {
         let [every, timeout, grace] = [30, 10, 30].map(Duration::from_secs);
         Self { command: command.into(), every, timeout, grace }
     }
 }
 
-/// A check with its schedule and its last result.
+/// A health check with its schedule and its last result.
 #[derive(Debug)]
 pub(super) struct Checking {
     check: Check,
@@ -62,7 +62,7 @@ impl Checking {
         Self { due, grace_until: due + check.grace, check, last: Observation::default() }
     }
 
-    /// Forgets the last result, because the application got a configuration.
+    /// Discards the last result and restarts the grace period, after the application got a configuration.
     pub(super) fn start_over(&mut self) {
         *self = Self::new(self.check.clone());
     }
@@ -104,13 +104,13 @@ impl Checking {
         };
         let health = Health::Unhealthy("CheckFailed", why.clone());
         if self.last.health != health {
-            tracing::warn!(why, stderr, "the application does not pass its check");
+            tracing::warn!(why, stderr, "the application failed its health check");
         }
         Observation { health, unknown: Some(Refusal("CheckFailed", why)), ..Observation::default() }
     }
 }
 
-/// Reads the output of a check that passed.
+/// Parses the output of a successful check, and compares it with the active configuration.
 fn passed(output: &[u8], active: &Value, has_files: bool) -> Observation {
     let mut found = Observation { health: PASSED, ..Observation::default() };
     if output.trim_ascii().is_empty() && has_files {
@@ -130,7 +130,7 @@ fn passed(output: &[u8], active: &Value, has_files: bool) -> Observation {
     found
 }
 
-/// Replaces the values that the output has too.
+/// Overwrites the values in `config` that `printed` also has.
 fn lay_over(config: &mut Value, printed: &Value) {
     match (config, printed) {
         (Value::Object(config), Value::Object(printed)) => {

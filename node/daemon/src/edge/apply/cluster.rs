@@ -1,7 +1,7 @@
-//! The site's Kubernetes cluster as a target.
+//! The site's Kubernetes cluster as a target of the applier.
 //!
-//! `driftless cluster` does the work, in a process of its own. This target offers it the goal, and turns its reports
-//! into health, drift and a part of the site's status. It never waits for the process.
+//! The separate `driftless cluster` process does the work. This target publishes the desired cluster state to it, and
+//! turns its reports into health, drift and part of the site's status. It never blocks on that process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,38 +18,40 @@ use tokio::time::{Instant, sleep_until};
 use super::active::Config;
 use super::target::{Attempt, Health, Observation, Refusal, Target};
 
-/// The process reports every 30 seconds. After this silence it counts as not running.
+/// Time without a report after which the process counts as not running. It normally reports every 30 seconds.
 const SILENCE: Duration = Duration::from_secs(90);
-/// Each report is an event. A cluster that keeps changing gets one in this time.
+/// Sustained rate limit for publishing reports, each of which is an event: one per this interval.
 const REPORT_EVERY: Duration = Duration::from_secs(120);
-/// Reports that may follow each other at once, after a new goal or a calm hour. Half of them are kept for verdicts.
+/// Burst size of the report rate limit, refilled by a new desired cluster state or a quiet hour. Half of it is reserved
+/// for reports whose verdict changed.
 const BURST: u32 = 30;
-/// Most apps in a site's status, the worst first. With the limits below, they fit into one document.
+/// Maximum number of apps in a site's status, worst first. With the limits below, they fit in one document.
 const APPS_MAX: usize = 64;
-/// Most missing Secrets, and most warnings.
+/// Maximum number of missing Secrets, and of warnings, in a site's status.
 const LISTED_MAX: usize = 32;
 const TEXT_CHARS_MAX: usize = 256;
-/// Highest term that the node takes from another. Documents hold no integer beyond 2^53.
+/// Highest term that the node accepts from another, because documents cannot represent integers above 2^53.
 const TERM_MAX: u64 = 1 << 52;
 
-/// The cluster of one edge.
+/// Applier target for an edge's Kubernetes cluster.
 pub(super) struct Cluster {
     line: Arc<ClusterLine>,
     heard: watch::Receiver<Heard>,
     began: Instant,
-    /// The report that the site shows.
+    /// The report currently published in the site's status.
     shown: Arc<Report>,
-    /// Whether `shown` comes from the process, and not from the last run of the edge.
+    /// Whether `published` came from the process, rather than from the edge's previous run.
     is_fresh: bool,
-    /// Whether the process has started again since `shown`. Another node may have held the Lease in between.
+    /// Whether the process has restarted since `published`. Another node may have held the Lease in between.
     has_restarted: bool,
-    /// The time until which past reports have used up the budget.
+    /// Rate limiter state: the time until which past reports have consumed the budget.
     spent_until: Instant,
-    /// The time at which a report that waits for the budget is shown.
+    /// Time at which a rate-limited report will be published.
     due: Option<Instant>,
-    /// Orders the nodes of the site by when they took the Lease. It is 0 for a node that does not hold it.
+    /// Leadership term, which orders the site's nodes by when they acquired the Lease. It is 0 on a node that does not
+    /// hold it.
     term: u64,
-    /// Whether the holder has given a report that the term does not reflect yet.
+    /// Whether the process has reported as Lease holder since the term was last updated.
     is_new_holder: bool,
 }
 
@@ -105,7 +107,7 @@ impl Target for Cluster {
 }
 
 impl Cluster {
-    /// Continues with what the node last said in the site's status.
+    /// Resumes from the node's last report in the site's status.
     pub(super) fn new(line: Arc<ClusterLine>, said: &Value) -> Self {
         let status = Status::deserialize(said).unwrap_or_default();
         Self {
@@ -122,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the node runs a cluster. If not, it forgets the last one.
+    /// Returns whether the node manages a cluster. If not, it also clears the state of the previous one.
     pub(super) fn is_used(&mut self) -> bool {
         let is_used = self.heard.borrow_and_update().is_used;
         if !is_used {
@@ -132,12 +134,13 @@ impl Cluster {
         is_used
     }
 
-    /// Returns whether the node's term depends on those of the other nodes now.
+    /// Returns whether this node's term must be updated from those of the other nodes.
     pub(super) fn needs_terms(&self) -> bool {
         self.is_new_holder || (self.shown.status.state == State::NotRunning && self.term > 0)
     }
 
-    /// Takes the highest term of the other nodes. A holder goes beyond it, and a process that has ended gives way.
+    /// Updates the term, given the highest of the other nodes. A new Lease holder exceeds it; a node whose process has
+    /// stopped yields to a higher one and clears its app statuses.
     pub(super) fn follow_term(&mut self, others: u64) {
         if std::mem::take(&mut self.is_new_holder) {
             self.term = self.term.max(others.min(TERM_MAX) + 1);
@@ -153,13 +156,13 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the cluster has applied an app of a goal.
+    /// Returns whether the cluster has applied `app` of the desired cluster state `goal`.
     pub(super) fn has_applied(&self, goal: &Config, app: &str) -> bool {
         let status = &self.shown.status;
         status.goal == goal.hash() && status.apps.get(app).is_some_and(|app| app.is_applied)
     }
 
-    /// Returns why the cluster lacks a part of a goal.
+    /// Returns why the cluster has not fully applied the desired cluster state `goal`, if it has not.
     pub(super) fn lack(&self, goal: &Config) -> Option<Refusal> {
         let status = &self.shown.status;
         let is_current = status.goal == goal.hash();
@@ -181,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the field `cluster` of the node's report.
+    /// Returns the `cluster` field of the node's report, truncated to the size limits.
     pub(super) fn report(&self, is_applied: bool) -> Value {
         let mut status = self.shown.status.clone();
         let mut apps: Vec<(String, AppStatus)> = std::mem::take(&mut status.apps).into_iter().collect();
@@ -202,14 +205,14 @@ impl Cluster {
         report
     }
 
-    /// Shows the newest report, if the budget allows that.
+    /// Publishes the process's newest report if the rate limit allows it, or marks the process as not running.
     fn take_report(&mut self) {
         self.due = None;
         if self.is_silent() {
             let message = "driftless cluster does not run; start it, or run it once with --leave".to_owned();
             let status = Status { state: State::NotRunning, message, ..self.shown.status.clone() };
             self.shown = Arc::new(Report { status, ..Report::default() });
-            // The next report wakes the applier, even if it has no news.
+            // Reset the channel, so that the next report wakes the applier even if it is unchanged.
             self.line.heard.send_if_modified(|heard| {
                 (heard.at, heard.report) = (None, None);
                 false
@@ -218,7 +221,8 @@ impl Cluster {
         }
         let heard = self.heard.borrow_and_update();
         let Some(new) = &heard.report else { return };
-        // A process that starts again has no news yet, and mostly none later.
+        // Keep the previous report while a restarted process is starting, because its state usually turns out
+        // unchanged.
         if new.status.state == State::Starting
             && self.shown.status.state != State::NotRunning
             && !self.shown.status.goal.is_empty()
@@ -263,7 +267,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether another node answers for the cluster. That stays so if this node's process ends.
+    /// Returns whether another node is responsible for the cluster. That remains true if this node's process stops.
     fn is_standing_by(&self) -> bool {
         let status = &self.shown.status;
         status.state == State::Standby
@@ -279,7 +283,7 @@ impl Cluster {
     }
 }
 
-/// Returns what a rollout or an operator acts on, without the details of progress.
+/// Returns the part of a report that rollouts and operators act on, without progress details.
 fn verdict(report: &Report) -> impl PartialEq + '_ {
     let apps = &report.status.apps;
     let failed: Vec<&String> =

@@ -1,7 +1,8 @@
-//! The applier's part in content: it says what the site needs, waits for a release, and reports how far that is.
+//! The applier's handling of content: it requests what the site needs, delays a configuration until its releases are
+//! downloaded, and reports progress.
 //!
 //! A version can be deleted and pushed again, so content is identified by its digests. A release counts as running only
-//! after it has passed the checks of its app, also if the site already runs other content under that version.
+//! after it has passed its app's checks, even if the site already runs other content under that version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,32 +30,32 @@ use super::target::Refusal;
 use crate::edge::inventory::host::architecture;
 use crate::maintenance::content::Wanted;
 
-/// Steps in which a site reports its progress, in percent. Each report is an event.
+/// Granularity of download progress reports, in percent, because each report is an event.
 const STEP_PERCENT: u64 = 10;
-/// Most releases that a report names.
+/// Maximum number of releases listed in a report.
 const RELEASES_REPORTED_MAX: usize = 64;
-/// Longest wait for the first plan of a run. Without it, each start would report all content as missing.
+/// Maximum wait for the first content plan after a start. Without it, each start would report all content as missing.
 const FIRST_PLAN: Duration = Duration::from_secs(2);
 
-/// What the replica says about the content of a site.
+/// A site's content requirements, as read from the replica.
 #[derive(Debug, Default)]
 pub(super) struct Needs {
     releases: Vec<Arc<Release>>,
-    /// The `spec.digest` of each of these releases by name. A configuration names a release by it.
+    /// `spec.digest` of each of these releases, by name. A configuration refers to a release by this digest.
     digests: BTreeMap<String, Digest>,
-    /// End of the site's hold, if it has one.
+    /// Time at which the site's hold ends, if it has one.
     held_until_ms: Option<u64>,
-    /// The apps after the next waves of rollouts.
+    /// The site's apps as they will be after the next waves of rollouts.
     next: Value,
     platforms: Platforms,
-    /// The apps that wait for their content. All with keys do.
+    /// Apps that may be activated only once their content is present. This includes all apps with signing keys.
     waiting_apps: BTreeSet<String>,
     keys: BTreeMap<String, Arc<Keys>>,
     fetch_windows: Option<Result<Windows, String>>,
     windows: Option<Result<Windows, String>>,
 }
 
-/// The line between the applier and the task that keeps content.
+/// Channels between the applier and the task that fetches content.
 #[derive(Debug)]
 pub(crate) struct Keeper {
     pub(crate) wanted: watch::Sender<Option<Arc<Wanted>>>,
@@ -62,7 +63,7 @@ pub(crate) struct Keeper {
 }
 
 impl Needs {
-    /// Reads the needs. `deciding` are the site and its profiles, highest first.
+    /// Reads the site's content requirements. `deciding` lists the site and then its profiles, highest priority first.
     pub(super) fn of(
         held: &Held,
         place: &Place,
@@ -84,7 +85,7 @@ impl Needs {
             return Ok(Self { waiting_apps, keys, platforms: own, ..Self::default() });
         }
         let mut platforms: Platforms = own;
-        // An edge holds the machines of its own site alone.
+        // An edge stores only the machines of its own site.
         for machine in held.list(Kind::Machine, Some(&place.namespace), &LabelSelector::new())? {
             let spec = &machine.resource["spec"];
             let os = spec["os"].as_str().unwrap_or("linux");
@@ -105,12 +106,12 @@ impl Needs {
         })
     }
 
-    /// Returns whether a release has content, so that the site's machines matter.
+    /// Returns whether any release has content, in which case the platforms of the site's machines matter.
     pub(super) fn has_content(&self) -> bool {
         !self.releases.is_empty()
     }
 
-    /// Returns whether the clock decides what the node may fetch.
+    /// Returns whether a fetch or maintenance window restricts when the node may fetch.
     pub(super) fn has_windows(&self) -> bool {
         self.fetch_windows.is_some() || self.windows.is_some()
     }
@@ -123,16 +124,16 @@ impl Needs {
             || !self.windows.as_ref().is_none_or(is_open)
     }
 
-    /// Returns whether a release is complete, and signed if its app asks for that.
+    /// Returns whether a release is fully downloaded, and signed if its app requires that.
     fn is_verified(&self, holding: &Holding) -> bool {
-        // The last plan may be older than the keys.
+        // The last content plan may predate the current signing keys.
         let is_trusted = self.keys.get(&holding.release.version.app).is_none_or(|keys| {
             holding.need == Need::Runs || holding.trust == Trust::SignedBy(Arc::clone(keys))
         });
         holding.is_complete() && is_trusted
     }
 
-    /// Returns why a configuration has to wait for one release of an app that waits for its content.
+    /// Returns why `release`, whose app waits for its content, still delays a configuration, if it does.
     fn delay(&self, release: &Release, holdings: &[Holding]) -> Option<Refusal> {
         let Version { app, version, .. } = &release.version;
         let what = format!("the content of {app} {version}");
@@ -161,10 +162,11 @@ impl Needs {
 }
 
 impl Keeper {
-    /// Says what the site needs now.
+    /// Sends the site's current content requirements to the content task.
     ///
-    /// What runs never waits. A desired release has to be there before the maintenance window, so it waits only for
-    /// a window for fetching. All else waits for the maintenance window if the site has no other.
+    /// Content that is running is fetched at once. A desired release must be present before the maintenance window
+    /// opens, so only a fetch window delays it. All other content waits for the fetch window, or for the maintenance
+    /// window if there is none.
     pub(super) async fn tell(
         &mut self,
         place: &Place,
@@ -199,7 +201,7 @@ impl Keeper {
         let is_first = self.wanted.borrow().is_none();
         self.wanted.send_if_modified(|last| std::mem::replace(last, now) != *last);
         if is_first && needs.has_content() {
-            // After that time the site reports what it knows.
+            // After the timeout, the site reports what it knows so far.
             let _ = tokio::time::timeout(FIRST_PLAN, self.holdings.wait_for(Option::is_some)).await;
         }
     }
@@ -213,14 +215,14 @@ impl Keeper {
         if entry.is_some_and(|entry| digest_in(entry) != digest) {
             return false;
         }
-        // An admission holds, because the planner may not have seen it yet when keys or a hold arrive.
+        // Admission is sticky, because the planner may not have seen it yet when signing keys or a hold arrive.
         let last = self.wanted.borrow().clone();
         if last.is_some_and(|last| last.admitted.iter().any(|admitted| admitted.is_same_as(release))) {
             return true;
         }
         let (is_waiting, is_frozen) = (needs.waiting_apps.contains(app), needs.is_frozen(now_ms));
         let Some(holdings) = self.holdings.borrow().clone() else { return !is_waiting && !is_frozen };
-        // Other artifacts under the same `spec.digest` change no configuration, so nothing else holds them back.
+        // New artifacts under the same `spec.digest` change no configuration, so only this check can delay them.
         let is_replaced = |holding: &Holding| {
             let runs = &holding.release;
             (holding.need == Need::Runs && runs.version == release.version && !runs.is_same_as(release))
@@ -231,14 +233,15 @@ impl Keeper {
         !(is_frozen && holdings.iter().any(is_replaced)) && (!is_waiting || holdings.iter().any(is_ready))
     }
 
-    /// Returns why a configuration or a cluster's goal has to wait: an app asks for the content or the signatures of a
-    /// release that is new to it.
+    /// Returns why a configuration or desired cluster state must wait: a changed app requires content or signatures
+    /// that are not yet present.
     pub(super) fn delay(&self, needs: &Needs, active: Option<&Config>, desired: &Config) -> Option<Refusal> {
         let holdings = self.holdings.borrow().clone().unwrap_or_default();
         needs.waiting_apps.iter().find_map(|app| {
             let entry = &desired.value()["apps"][app];
             let version = entry["version"].as_str()?;
-            // A configuration has the digest of its release, and a goal has the digests of its sources.
+            // A configuration carries the digest of its release, and a desired cluster state the digests of its
+            // sources.
             let is_unchanged = |active: &Config| {
                 ["version", "digest", "sources"]
                     .iter()
@@ -267,7 +270,7 @@ impl Keeper {
         let fails =
             |found: &&&Holding| matches!(found.obstacle, Some(Obstacle::NoRoom(_) | Obstacle::Invalid(_)));
         let worst = incomplete.iter().find(fails).or(incomplete.first()).or(needed.first())?;
-        // A replaced release and its successor have one name, which is complete only if both are.
+        // A replaced release and its successor share a name, which is complete only if both are.
         let names = complete.iter().map(|holding| &holding.release.name);
         let names = names.filter(|name| incomplete.iter().all(|other| other.release.name != **name));
         let names = names.take(RELEASES_REPORTED_MAX);

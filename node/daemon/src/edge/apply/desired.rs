@@ -1,4 +1,4 @@
-//! The desired configuration, as last resolved, and whether the edge may apply it now.
+//! The site's desired configuration as last resolved, and whether the edge may apply it now.
 
 pub(super) mod catch_up;
 
@@ -27,27 +27,27 @@ use super::content::{Keeper, Needs};
 use super::target::Refusal;
 use crate::edge::status::Condition;
 
-/// Maximum wait for the end of a hold or an override, because clocks may be changed.
+/// Maximum sleep before rechecking the expiry of a hold or an override, because the wall clock may be adjusted.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// Result of resolving the site.
+/// Result of resolving an edge's site: its desired configuration, and what may delay it.
 #[derive(Debug, Default)]
 pub(in crate::edge) struct Wanted {
     outcome: Outcome,
     hold: Option<Hold>,
-    /// Ends of the overrides that select the site.
+    /// Expiry times of the overrides that select the site.
     expiries: Expiries,
     windows: Option<Result<Windows, String>>,
     pub(super) admission: Admission,
     pub(super) modes: Modes,
     pub(super) content: Needs,
-    /// The goal of the site's cluster, if the node runs one.
+    /// Desired cluster state, if the node manages a cluster.
     pub(super) goal: Option<Config>,
 }
 
 #[derive(Debug, Default)]
 enum Outcome {
-    /// The site was not resolved yet, or this node does not hold it.
+    /// The site has not been resolved yet, or this node has not received its `Site` document.
     #[default]
     NoSite,
     /// No profile selects the site, with an explanation.
@@ -58,7 +58,7 @@ enum Outcome {
     Desired(Config),
 }
 
-/// The field `spec.hold` of the site.
+/// The site's `spec.hold`, which freezes its configuration.
 #[derive(Debug, Clone, PartialEq)]
 struct Hold {
     /// End of the hold; `None` if it is missing or invalid, which means no end.
@@ -66,8 +66,8 @@ struct Hold {
     reason: String,
 }
 
-/// Resolves the site's desired configuration from the last complete state. Also returns the scopes that the node wants to hold, unless the
-/// store failed.
+/// Resolves the site's desired configuration from the last complete state. Also returns the scopes that the node needs
+/// to replicate, unless the store failed.
 pub(in crate::edge) fn look(
     held: &Held,
     place: &Place,
@@ -102,7 +102,7 @@ fn read(
     let deciding: Vec<&Value> =
         [&facts.resource].into_iter().chain(&profiles).map(|resource| &**resource).collect();
     let goal = has_cluster.then(|| Goal::of_view(complete, place, &resolution, &background)).flatten();
-    // A provisional hold counts too: it only keeps the site on a complete state, and everyone can already see it.
+    // Honour a provisional hold too: it only keeps the site on a complete state, and operators can already see it.
     let latest = held.get(&facts.document)?.and_then(|site| read_hold(&site.resource["spec"]["hold"]));
     let holds = read_hold(&spec["hold"]).into_iter().chain(latest);
     let hold = holds.max_by_key(|hold| hold.until_ms.unwrap_or(u64::MAX));
@@ -148,9 +148,9 @@ impl Wanted {
         }
     }
 
-    /// Returns why a desired configuration has to wait: a hold, missing content, or a closed maintenance window.
+    /// Returns why a desired configuration must wait: a hold, missing content, or a closed maintenance window.
     ///
-    /// A first configuration and the undo of a rollout wait for no window.
+    /// A site's first configuration and the undo of a rollout ignore maintenance windows.
     pub(super) fn delay(
         &self,
         active: Option<&Config>,
@@ -185,14 +185,14 @@ impl Wanted {
             .is_none_or(|windows| windows.as_ref().is_ok_and(|windows| windows.is_open(now_ms)))
     }
 
-    /// Returns the ends of overrides that no hub has recorded as passed, by name.
+    /// Returns the expiry times of overrides that no hub has recorded as expired, by override name.
     pub(in crate::edge) fn ends(&self) -> BTreeMap<String, String> {
-        // At the maximum time, all ends have passed.
+        // At the maximum time, every override has expired.
         self.expired(u64::MAX)
     }
 
-    /// Returns the time until the next end of a hold or an override. The site then has to be resolved without
-    /// any change in the replica.
+    /// Returns the time until a hold or an override next expires, when the site must be resolved again even without a
+    /// change in the replica.
     pub(in crate::edge) fn look_again(&self, now_ms: u64) -> Option<Duration> {
         let hold = self.held(now_ms).and_then(|hold| hold.until_ms);
         let hold =
@@ -202,7 +202,7 @@ impl Wanted {
         hold.into_iter().chain(expiry).min()
     }
 
-    /// Returns the overrides that are over, by name, with the end that has passed.
+    /// Returns the overrides that have expired at `now_ms`, by name, with their expiry times.
     pub(in crate::edge) fn expired(&self, now_ms: u64) -> BTreeMap<String, String> {
         let passed = self.expiries.passed(now_ms);
         passed.map(|(document, at)| (document.name().to_owned(), at.to_owned())).collect()
@@ -212,10 +212,11 @@ impl Wanted {
         self.hold.as_ref().filter(|hold| hold.until_ms.is_none_or(|until_ms| now_ms < until_ms))
     }
 
-    /// Returns the conditions of the site.
+    /// Returns the site's conditions.
     ///
-    /// `failure` is the reason and message of the last attempt. `active` is the active configuration, and
-    /// whether the application still has it. `lack` says why the cluster does not have it.
+    /// `failure` is the reason and message of the last failed attempt. `active` is the active configuration, and
+    /// whether the application still has it. `delay` says why the desired configuration is waiting, and `lack` why the
+    /// cluster has not applied it.
     pub(super) fn conditions(
         &self,
         active: Option<(&Config, bool)>,

@@ -11,7 +11,7 @@ use crate::edge::status::Condition;
 /// Duration of a catch-up before the site reports it. Every report is an event, and most catch-ups take a round trip.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
-/// The replica's catch-up as of the last round.
+/// Catch-up state of the replica as of the applier's last round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::edge::apply) struct CatchUp {
     confirmations: u64,
