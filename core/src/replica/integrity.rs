@@ -1,4 +1,4 @@
-//! The replica finds here what its store lost or what was tampered with, and gets it back.
+//! Detects data that the store lost or that was tampered with, and repairs it from peers.
 
 pub(super) mod audit;
 pub(super) mod fsck;
@@ -11,19 +11,19 @@ use crate::name::Scope;
 use crate::replica::integrity::repair::ScrubCounts;
 use crate::replica::integrity::scrub::Scrub;
 
-/// The replica keeps here how far it has scrubbed its scopes.
+/// The progress and statistics of background scrubbing.
 #[derive(Debug, Default)]
 pub(super) struct Integrity {
-    /// The scrub under way.
+    /// The scrub in progress.
     scrub: Option<Scrub>,
     scrubbed_last: Option<Scope>,
     counts: ScrubCounts,
-    /// The replica could not read the records with these keys when it opened.
+    /// Keys of the store records that were unreadable when the replica opened.
     damaged: Vec<Vec<u8>>,
 }
 
 impl Integrity {
-    /// The replica could not read the records with these keys.
+    /// Records the keys of store records that could not be read.
     pub(super) fn note_damaged(&mut self, keys: Vec<Vec<u8>>) {
         self.damaged.extend(keys);
     }

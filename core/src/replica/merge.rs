@@ -1,9 +1,9 @@
-//! The replica merges events from elsewhere into its set.
+//! Merges events from peers and bundles into the replica.
 //!
-//! It checks every event in the same way, however the event came. The event is well-formed and of this fleet.
-//! A key signed it that was ever enrolled so that it could write this. It is the next of its chain, and its
-//! dependencies are here. The replica asks for what is missing. It refuses and names what is wrong. Nothing
-//! waits in a queue.
+//! Every event passes the same checks, whatever its source. It must be well-formed and of this fleet, signed by a key
+//! that was at some time allowed to write it, and next in its chain, and its dependencies must be present. Missing
+//! prerequisites are requested from the sender, and invalid events are rejected with a reason. Such events are not
+//! queued: the sender sends them again.
 
 pub(super) mod admission;
 mod closings;
@@ -34,139 +34,138 @@ use crate::store::StoreError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The replica keeps here what waits until peers send more.
+/// The merge state that outlives one call, because it waits for peers to send more.
 ///
-/// It remembers which chains may part, which events a member may need later, and what it set aside.
+/// It holds the chains suspected of forking, events after forks that others may depend on, and the quarantined records.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     suspects: Suspects,
     strays: Strays,
     aside: Aside,
-    /// The replica dropped these sites' scopes since the last commit.
+    /// Scopes of sites that were decommissioned and dropped since the last commit.
     decommissioned: BTreeSet<Scope>,
-    /// Other replicas have found these signatures good.
+    /// Signatures that other replicas in this process have already verified.
     checked: Option<CheckedSignatures>,
 }
 
-/// What merging did. The events are staged, and durable after [`Replica::commit`].
+/// The result of a merge. Accepted events are staged, and durable after [`Replica::commit`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Merged {
-    /// Events that are members now and were not before.
+    /// Number of events that were newly added to the replica.
     pub accepted: u64,
-    /// Events that were held already.
+    /// Number of events that the replica already stored.
     pub duplicates: u64,
-    /// Of the accepted, those without effect.
+    /// Number of accepted events that are invalidated and have no effect.
     pub void: u64,
-    /// What the sender has to send first.
+    /// Prerequisites that the sender must send before the skipped events can be accepted.
     pub wanted: Vec<Want>,
-    /// What is wrong with its author, not with the sender.
+    /// Events that were rejected through a fault of their author, not of the sender.
     pub refused: Vec<Refusal>,
-    /// Records that were dropped for good with the site that they belonged to.
+    /// Number of records that were discarded because they belong to a decommissioned site.
     pub past: u64,
-    /// Chains that turned out to part; what proves it is among the accepted.
+    /// Forks that were detected. Their proofs count among the accepted records.
     pub forks: Vec<ForkFound>,
 }
 
-/// Something that has to be here before an event can be taken.
+/// A missing prerequisite that must arrive before an event can be accepted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Want {
-    /// Places of a chain.
+    /// A range of events of a chain.
     Chain {
-        /// The scope.
+        /// The scope of the chain.
         scope: Scope,
-        /// The chain.
+        /// The chain whose events are missing.
         chain: ChainId,
-        /// First place wanted.
+        /// Sequence number of the first missing event.
         from_seq: u64,
-        /// Last place wanted.
+        /// Sequence number of the last missing event.
         to_seq: u64,
     },
-    /// A dependency.
+    /// An event that a received event depends on.
     Event {
-        /// The scope.
+        /// The scope of the dependency.
         scope: Scope,
-        /// Its id.
+        /// The id of the dependency.
         id: EventId,
     },
     /// The enrolment of an author.
     Enrolment {
         /// The scope of the author's event.
         scope: Scope,
-        /// The author.
+        /// The author whose enrolment is missing.
         author: Author,
     },
 }
 
-/// An event that its author should not have written, and why. It is no member.
+/// An event that was rejected because its author should not have written it, with the reason. It is not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// The scope.
+    /// The scope of the event.
     pub scope: Scope,
-    /// Author and boot.
+    /// Author and writer epoch of the event.
     pub chain: ChainId,
-    /// Place in the chain.
+    /// Sequence number of the event in its chain.
     pub seq: u64,
-    /// The event.
+    /// The id of the event.
     pub id: EventId,
-    /// Its document, unless this copy leaves the event out.
+    /// The event's document, unless the received copy of the group omits the event.
     pub document: Option<Document>,
-    /// What is wrong with it.
+    /// Why the event was rejected.
     pub reason: RefusalReason,
 }
 
-/// What is wrong with an event.
+/// Why a received event was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RefusalReason {
-    /// As far as is known here, its author was never enrolled so that it could write the document.
-    #[error("its author was never enrolled so that it could write this")]
+    /// As far as this replica knows, the author was never enrolled with permission to write the document.
+    #[error("its author was never enrolled with permission to write it")]
     NotAllowed,
-    /// Another event of the same author and boot stands at the same place, and what would prove it, the event
-    /// where the chain parts, is gone.
-    #[error("another event of its author stands at its place, and what would prove that is gone")]
+    /// Another event has the same author, writer epoch and sequence number, but the events needed to prove the fork are
+    /// gone.
+    #[error("it conflicts with another event of its author, and the events that would prove the fork are gone")]
     Fork,
-    /// It does not name the event before it.
-    #[error("it does not name the event before it")]
+    /// The event does not link to the previous event of its chain.
+    #[error("it does not name the previous event of its chain as its predecessor")]
     Unlinked,
-    /// Its Lamport time is not one more than the largest of its dependencies.
-    #[error("its Lamport time does not follow from what it depends on")]
+    /// The event's Lamport time is not one more than the greatest among its dependencies.
+    #[error("its Lamport time is inconsistent with the events that it depends on")]
     Lamport,
-    /// It depends on fewer events than there are incarnations before its own.
+    /// The event's incarnation exceeds its Lamport time, although each incarnation takes at least one event.
     #[error("its incarnation is later than its Lamport time allows")]
     Incarnation,
 }
 
-/// The sender broke the protocol: its session ends, and nothing was taken from this call's group.
+/// A protocol violation by the sender. Its session ends, and nothing of the offending record is accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ProtocolViolation {
-    /// Not the encoding of a record.
+    /// The bytes are not a valid record.
     #[error("a record is malformed: {0}")]
     Malformed(#[from] DecodeError),
     /// The signature is not the author's.
     #[error(transparent)]
     Signature(#[from] crate::event::record::BadSignature),
-    /// Events are said to be covered and gone where no checkpoint ever covers any.
-    #[error("a gap in {0}, of which everything is kept")]
+    /// The sender claims that events were pruned in a scope that never has checkpoints.
+    #[error("a gap in {0}, whose events are never pruned")]
     Gap(Scope),
 }
 
-/// Why merging ended early.
+/// Why a merge was aborted.
 #[derive(Debug, thiserror::Error)]
 pub enum MergeError {
-    /// The sender's fault. Groups before the faulty one were staged.
+    /// The sender violated the protocol. Records before the offending one have been staged.
     #[error(transparent)]
     Violation(#[from] ProtocolViolation),
-    /// Our disk's fault. What was staged in this call is not to be relied on.
+    /// The local store failed. What this call staged must not be relied on.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl Replica {
-    /// Takes encoded records of a sender into the set.
+    /// Validates encoded records from a peer or bundle, and stages the new events.
     ///
-    /// Repeated events are ignored; an event that lacks something is left out and what it lacks is
-    /// wanted, so any order does no harm, though only a causal order makes progress. Costs one
-    /// signature check per group that holds anything new, and for an event that is concurrent with
-    /// others of its document, the execution of that document's history.
+    /// Duplicates are ignored. An event with a missing prerequisite is skipped and the prerequisite reported, so any
+    /// order is safe, but only a causal order makes progress. Costs one signature check per group with new events and,
+    /// for a concurrent event, a replay of its document's history.
     pub fn merge(&mut self, records: &[impl AsRef<[u8]>]) -> Result<Merged, MergeError> {
         let fleet = self.documents.held.fleet;
         self.merge_each(records.iter().map(|bytes| {
@@ -175,7 +174,7 @@ impl Replica {
         }))
     }
 
-    /// The same for records that came in a pack and are decoded.
+    /// Merges already decoded records from a pack, as [`Replica::merge`] does.
     pub fn merge_unpacked(&mut self, records: Vec<Unpacked>) -> Result<Merged, MergeError> {
         self.merge_each(records.into_iter().map(Ok))
     }
@@ -193,7 +192,7 @@ impl Replica {
 }
 
 impl Admission {
-    /// The replica takes the records of a sender into its set, up to the first that breaks the protocol.
+    /// Merges a sender's records in order, stopping at the first protocol violation.
     fn merge(
         &mut self,
         documents: &mut Documents,
@@ -235,9 +234,9 @@ impl Admission {
         outcome.map(|()| merged)
     }
 
-    /// The replica deletes all that it holds of a scope. The next flush makes that durable.
+    /// Evicts a scope, including its quarantined records. The next fsync makes that durable.
     ///
-    /// Nothing of the scope may be staged or in the tail of the log.
+    /// The scope must have no staged entries and none in the shared log.
     pub(super) fn forget(&mut self, documents: &mut Documents, scope: &Scope) -> Result<(), StoreError> {
         if documents.held.catalog.scope(scope).is_none() {
             return Ok(());
@@ -247,7 +246,7 @@ impl Admission {
         documents.held.forget(scope)
     }
 
-    /// The replica merges a record that it kept itself.
+    /// Merges a single record that this replica stored itself, such as a quarantined one.
     fn merge_one(&mut self, documents: &mut Documents, bytes: &[u8]) -> Result<Merged, MergeError> {
         let record = Record::decode(documents.held.fleet, bytes).map_err(ProtocolViolation::from);
         self.merge(documents, vec![record.map(|record| Unpacked { bytes: bytes.into(), record })])
@@ -287,7 +286,7 @@ impl Admission {
         }
         let Some(held) = self.link_group(documents, &group, head, merged) else { return Ok(()) };
         if group.events().all(|event| event.header().author_seq <= held) {
-            // A replica that was started since has forgotten the gap that it was told of with these events.
+            // After a restart, the replica has forgotten the trailing gap that came with these events.
             merged.duplicates += group.events().count() as u64;
             head.into_iter().for_each(|head| self.meet_gap(documents, trailing_gap(&group, head)));
             return Ok(());
@@ -313,7 +312,7 @@ impl Admission {
         Ok(())
     }
 
-    /// The replica checks the signature of a group. True if its author was ever enrolled so that it could write there.
+    /// Verifies a group's signature, and returns whether its author was ever allowed to write in its scope.
     fn could_write(
         &mut self,
         documents: &mut Documents,
@@ -345,9 +344,9 @@ impl Admission {
         Ok(could_write)
     }
 
-    /// The replica checks that a group continues its chain, over a gap if peers told of one.
+    /// Checks that a group continues its chain, directly or through a buffered gap, which is then accepted.
     ///
-    /// Returns the place up to which it then holds the chain.
+    /// Returns the sequence number up to which the chain is stored, or `None` if the group does not link.
     fn link_group(
         &mut self,
         documents: &mut Documents,
@@ -380,9 +379,9 @@ impl Admission {
         Some(held)
     }
 
-    /// The replica checks all events of a group beyond `held`. Returns the last one.
+    /// Validates a group's events after `stored_seq`, and returns the last one.
     ///
-    /// `None` if it cannot take one of them yet, or at all.
+    /// Returns `None` if any of them is rejected or lacks a prerequisite.
     fn check_events(
         &mut self,
         documents: &mut Documents,
@@ -435,7 +434,7 @@ impl Admission {
     }
 }
 
-/// Stages a group's entry of the log, and executes its events beyond the place `held`.
+/// Stages a group's log entry, and applies its events after `stored_seq`.
 fn stage_events(
     documents: &mut Documents,
     group: &Group,
@@ -460,7 +459,7 @@ fn stage_events(
     Ok(())
 }
 
-/// The places at the end of a group whose events are not part of this copy.
+/// Returns the gap for the events at the end of a group, after `last`, that this copy omits.
 fn trailing_gap(group: &Group, last: Head) -> Gap {
     Gap {
         chain: group.chain(),
@@ -471,7 +470,7 @@ fn trailing_gap(group: &Group, last: Head) -> Gap {
     }
 }
 
-/// Whether a group has another event where our chain has its head.
+/// Returns whether a group has a different event at the sequence number of the local chain's head.
 fn is_fork(group: &Group, head: Option<Head>) -> bool {
     let Some(head) = head else { return false };
     let place = head.seq.checked_sub(group.first_seq());

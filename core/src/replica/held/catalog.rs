@@ -136,9 +136,7 @@ impl Catalog {
         self.scopes.get(scope)?.vector.head(chain)
     }
 
-    /// Returns the `previous` and `succeeds` header fields for the next event of a chain.
-    ///
-    /// The first event of a writer epoch links to the last event of one of the author's earlier epochs.
+    /// Returns the `previous` and `succeeds` header fields for a chain's next event, which may start a writer epoch.
     pub(in crate::replica) fn link(
         &self,
         scope: &Scope,
@@ -151,8 +149,7 @@ impl Catalog {
         let of_author = state.vector.iter().filter(|(other, _)| other.author == chain.author);
         // Skip forked chains, whose last event differs between replicas.
         let earlier = of_author.filter(|(other, head)| !other.is_closing() && head.fork_place().is_none());
-        // The predecessor should be the epoch that was written last. Without an index by id, the longest chain
-        // approximates it.
+        // Without an index by id, the longest chain approximates the epoch that was written last.
         match earlier.max_by_key(|(_, head)| head.seq) {
             Some((other, head)) => (Some(head.id), Some((other.boot, head.seq))),
             None => (None, None),
@@ -220,10 +217,7 @@ impl Catalog {
         conflicted
     }
 
-    /// Returns the most recently changed documents of some kinds, newest first, each with the position of its last
-    /// change.
-    ///
-    /// Scans every document of these kinds, including deleted ones.
+    /// Returns the most recently changed documents of some kinds with their positions, newest first. Scans all of them.
     pub(in crate::replica) fn last_changed(&self, kinds: &[Kind], limit: usize) -> Vec<(u64, Document)> {
         let entries = self.scopes.iter().flat_map(|(scope, state)| {
             kinds.iter().flat_map(move |kind| {
@@ -355,9 +349,7 @@ impl Catalog {
         self.dirty.all_rebuilt(scope);
     }
 
-    /// Encodes the metadata record of a scope whose log is flushed up to a position.
-    ///
-    /// Dirty documents are listed with the version of their stored records.
+    /// Encodes a scope's record as of a flushed position. Dirty documents get the version of their stored records.
     pub(in crate::replica) fn encode_scope(
         &self,
         scope: &Scope,
@@ -488,9 +480,7 @@ impl Catalog {
         }
     }
 
-    /// Sets these documents' catalog versions ahead of their stored records.
-    ///
-    /// That makes the records look stale, so the documents are rebuilt from their history even after a crash.
+    /// Sets these documents' versions ahead of their stored records, so that they are rebuilt even after a crash.
     pub(in crate::replica) fn outdate<'d>(
         &mut self,
         documents: impl Iterator<Item = &'d Document>,
@@ -522,8 +512,8 @@ impl Catalog {
         self.dirty.take_rebuilt()
     }
 
-    /// Returns a scope's documents that have been dirty since `until` or earlier and marks them clean. The caller must
-    /// write them.
+    /// Returns a scope's documents that are dirty since `until` or earlier, and marks them clean for the caller to
+    /// write.
     pub(super) fn take_dirty(&mut self, scope: &Scope, until: u64) -> Vec<Document> {
         self.dirty.take(scope, until)
     }

@@ -1,4 +1,5 @@
-//! The replica notes here which events it misses, and keeps what peers give back until nothing is missing of a scope.
+//! Tracks the events that are missing from the log, and buffers those recovered from peers until a scope can be
+//! repaired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,28 +15,28 @@ use crate::name::Scope;
 use crate::replica::held::catalog::Catalog;
 use crate::replica::held::record_check::{covered_to, id_at, sound};
 
-/// Most faults of one scope that are worked on at a time; more are found by the next scrub.
+/// Maximum number of missing ranges tracked per scope. The next scrub finds the rest.
 pub(in crate::replica) const FAULTS_MAX: usize = 4_096;
-/// Most bytes of records that the replica keeps of one scope until nothing of it is missing.
+/// Maximum size in bytes of the recovered records buffered for one scope until all its missing events have arrived.
 ///
-/// If a store lost more than that, the operator should make a new one.
+/// If a store lost more than that, the operator should replace it with an empty one.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 
-/// Consecutive places of a chain that are not in the store and that no checkpoint covers.
+/// A range of a chain's events that the store lacks and that no checkpoint has compacted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// The chain.
+    /// The chain that the events are missing from.
     pub chain: ChainId,
-    /// The first place.
+    /// Sequence number of the first missing event.
     pub from_seq: u64,
-    /// The last place.
+    /// Sequence number of the last missing event.
     pub to_seq: u64,
-    /// The ids of the place before the first, and of the last, where they are known.
+    /// Ids of the event before the range and of the last event in it, where known.
     previous: Option<EventId>,
     last: Option<EventId>,
-    /// Position of the entry before.
+    /// Log position of the entry that precedes the range.
     after: u64,
-    /// What was got back of it, in chain order from `from_seq` on.
+    /// The records recovered from peers so far, in chain order starting at `from_seq`.
     got: Vec<Record>,
     got_to: Option<Head>,
     got_bytes: usize,
@@ -44,7 +45,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// A fault from a place on, given with the id before it, to a place with its id.
+    /// Creates a range from its first sequence number with the id before it, and its last sequence number with its id.
     pub(in crate::replica) fn new(
         chain: ChainId,
         (from_seq, previous): (u64, Option<EventId>),
@@ -71,7 +72,7 @@ impl Fault {
         }
     }
 
-    /// The same of places that a record leaves out.
+    /// Marks the range as omitted by a record in the log, rather than lost from the disk.
     pub(in crate::replica) fn left_out(self) -> Self {
         Self { is_left_out: true, ..self }
     }
@@ -80,14 +81,14 @@ impl Fault {
         (self.to_seq, self.last) = (to_seq, last);
     }
 
-    /// What is left of it when the place `seq` is there.
+    /// Splits the range around the event `seq`, which turned out to be present.
     pub(in crate::replica) fn without(self, seq: u64) -> Vec<Self> {
         let before = (self.from_seq < seq).then(|| Self { to_seq: seq - 1, last: None, ..self.clone() });
         let behind = (seq < self.to_seq).then(|| Self { from_seq: seq + 1, previous: None, ..self.clone() });
         before.into_iter().chain(behind).collect()
     }
 
-    /// The part up to a chain's head; beyond it nothing is claimed to be here.
+    /// Truncates the range at a chain's head, beyond which the replica does not claim to store anything.
     pub(in crate::replica) fn up_to(self, head: Head) -> Option<Self> {
         if self.to_seq > head.seq {
             (self.from_seq <= head.seq).then_some(Self { to_seq: head.seq, last: Some(head.id), ..self })
@@ -96,7 +97,7 @@ impl Fault {
         }
     }
 
-    /// The part beyond a place.
+    /// Returns the part of the range after `seq`, if any.
     pub(in crate::replica) fn beyond(self, seq: u64) -> Option<Self> {
         if self.from_seq <= seq {
             (self.to_seq > seq).then_some(Self { from_seq: seq + 1, previous: None, ..self })
@@ -105,7 +106,7 @@ impl Fault {
         }
     }
 
-    /// The events that were got back.
+    /// Iterates over the events recovered from peers so far.
     pub(in crate::replica) fn events(&self) -> impl Iterator<Item = &Arc<Event>> {
         let groups = self.got.iter().filter_map(|record| match record {
             Record::Group(group) => Some(group),
@@ -114,34 +115,35 @@ impl Fault {
         groups.flat_map(|group| group.events())
     }
 
-    /// The records that were got back, in chain order.
+    /// Returns the records recovered from peers so far, in chain order.
     pub(in crate::replica) fn got(&self) -> &[Record] {
         &self.got
     }
 
-    /// Position of the entry before.
+    /// Returns the log position of the entry that precedes the range.
     pub(in crate::replica) fn after(&self) -> u64 {
         self.after
     }
 
-    /// How many places are missing.
+    /// Returns the number of events in the range.
     pub fn places(&self) -> u64 {
         self.to_seq - self.from_seq + 1
     }
 
-    /// Whether a peer that was asked has dropped what is missing, for a reason that is not known here.
+    /// Returns whether a peer has pruned the missing events, although this replica knows no checkpoint that compacts
+    /// them.
     pub fn is_dropped_elsewhere(&self) -> bool {
         self.is_dropped_elsewhere
     }
 
-    /// Whether the log never had what is missing, but a record that leaves it out as covered.
+    /// Returns whether the log never had these events, only a record that omits them as compacted.
     ///
-    /// Then no disk has lost it, and a new store would lack the same.
+    /// In that case no disk lost them, and a new store would lack them too.
     pub fn is_left_out(&self) -> bool {
         self.is_left_out
     }
 
-    /// The place from which on something is missing still.
+    /// Returns the sequence number of the first event that has not been recovered yet.
     fn next_seq(&self) -> u64 {
         self.got_to.map_or(self.from_seq, |head| head.seq + 1)
     }
@@ -150,7 +152,7 @@ impl Fault {
         self.next_seq() > self.to_seq
     }
 
-    /// Keeps a record if it goes on from what was got, with no more than what checkpoints cover left out.
+    /// Buffers a record if it links to what was recovered so far and omits only events up to `covered_to`.
     fn keep(&mut self, record: &Record, bytes: usize, covered_to: u64) {
         let next_seq = self.next_seq();
         let id_before = self.got_to.map(|head| head.id).or(self.previous);
@@ -166,7 +168,7 @@ impl Fault {
         let before = if next_seq == 1 { None } else { id_before };
         if !is_linked(next_seq - 1, before) || (last.seq >= self.to_seq && !is_linked(self.to_seq, self.last))
         {
-            tracing::error!(chain = ?self.chain, "a peer has another event where ours is missing");
+            tracing::error!(chain = ?self.chain, "a peer sent a different event than the one that is missing here");
             return;
         }
         let to_seq = last.seq.min(self.to_seq);
@@ -191,7 +193,7 @@ impl Fault {
         let Some(id) = id else { return };
         let kept = match kept {
             Record::Group(_) | Record::Fork(_) | Record::Closing(_) => kept,
-            // No more of a gap than what is missing here, linked to what is known on both sides.
+            // Cut the gap down to the missing range, linked to the known ids on both sides.
             Record::Gap(gap) => {
                 let previous = id_at(record, next_seq - 1).or(id_before);
                 if next_seq > 1 && previous.is_none() {
@@ -206,73 +208,71 @@ impl Fault {
     }
 }
 
-/// The replica misses these events, and keeps here what peers gave back of them.
+/// The events missing from the log, by scope, together with those recovered from peers so far.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Missing {
-    /// The replica misses these places of chains.
+    /// The missing ranges of each scope.
     faults: BTreeMap<Scope, Vec<Fault>>,
-    /// The replica got back all that it missed of these scopes. The next commit puts it into their logs.
+    /// Scopes whose missing events have all been recovered. The next commit inserts them into the log.
     mendable: BTreeSet<Scope>,
-    /// The replica may miss more of these scopes, and scrubs them before others.
+    /// Scopes that may have undetected missing events, and are scrubbed first.
     suspected: BTreeSet<Scope>,
-    /// Places that the replica found missing since it was opened.
+    /// Number of events found missing since the replica was opened.
     places_missing: u64,
 }
 
 impl Missing {
-    /// What the replica misses of a scope.
+    /// Returns the missing ranges of a scope.
     pub(in crate::replica) fn faults(&self, scope: &Scope) -> &[Fault] {
         self.faults.get(scope).map_or(&[], Vec::as_slice)
     }
 
-    /// What the replica misses of each scope.
+    /// Iterates over the scopes that have missing ranges, with those ranges.
     pub(in crate::replica) fn all_faults(&self) -> impl Iterator<Item = (&Scope, &[Fault])> {
         self.faults.iter().map(|(scope, faults)| (scope, faults.as_slice()))
     }
 
-    /// The replica misses something of a scope.
+    /// Returns whether any events of a scope are known to be missing.
     pub(in crate::replica) fn has_faults(&self, scope: &Scope) -> bool {
         self.faults.contains_key(scope)
     }
 
-    /// The replica misses nothing more of a scope that it forgets.
+    /// Discards the missing ranges of a scope that is being evicted.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) {
         self.faults.remove(scope);
     }
 
-    /// The next commit has something to put back into logs.
+    /// Returns whether the next commit has a scope to repair.
     pub(in crate::replica) fn has_mendable(&self) -> bool {
         !self.mendable.is_empty()
     }
 
-    /// A commit takes the scopes into whose logs it puts something back.
+    /// Returns and clears the scopes whose missing events have all been recovered.
     pub(in crate::replica) fn take_mendable(&mut self) -> BTreeSet<Scope> {
         std::mem::take(&mut self.mendable)
     }
 
-    /// The replica may miss something of a scope, and scrubs it before others.
+    /// Schedules a scope to be scrubbed first, because it may have missing events.
     pub(in crate::replica) fn suspect(&mut self, scope: &Scope) {
         self.suspected.insert(scope.clone());
     }
 
-    /// The replica may miss something of these scopes too.
+    /// Schedules several scopes to be scrubbed first.
     pub(in crate::replica) fn suspect_each(&mut self, mut scopes: BTreeSet<Scope>) {
         self.suspected.append(&mut scopes);
     }
 
-    /// The next scope that the replica scrubs before others.
+    /// Removes and returns the next scope that is scheduled to be scrubbed first.
     pub(in crate::replica) fn next_suspected(&mut self) -> Option<Scope> {
         self.suspected.pop_first()
     }
 
-    /// Places that the replica found missing since it was opened.
+    /// Returns the number of events found missing since the replica was opened.
     pub(in crate::replica) fn places_missing(&self) -> u64 {
         self.places_missing
     }
 
-    /// A scope's vector without what the replica misses.
-    ///
-    /// A chain with missing places ends before the first of them.
+    /// Builds a scope's version vector from `heads`, lowering each chain to just before its first missing event.
     pub(in crate::replica) fn without_missing(
         &self,
         scope: &Scope,
@@ -294,7 +294,7 @@ impl Missing {
         heads.filter_map(lowered).collect()
     }
 
-    /// The replica takes what a scrub found in place of what it knew. It keeps what it got back already.
+    /// Replaces a scope's missing ranges with those that a scrub found, keeping what was recovered for unchanged ones.
     pub(in crate::replica) fn note_faults(
         &mut self,
         catalog: &Catalog,
@@ -324,7 +324,7 @@ impl Missing {
         }
     }
 
-    /// The replica misses nothing more of some chains of a scope.
+    /// Discards a scope's missing ranges in the chains that satisfy `is_dropped`.
     pub(in crate::replica) fn drop_faults(&mut self, scope: &Scope, is_dropped: impl Fn(&ChainId) -> bool) {
         let Some(faults) = self.faults.get_mut(scope) else { return };
         faults.retain(|fault| !is_dropped(&fault.chain));
@@ -335,14 +335,14 @@ impl Missing {
         }
     }
 
-    /// The next commit puts back what the replica missed of a scope, if it got back all of that.
+    /// Schedules a scope for repair in the next commit, if all its missing events have been recovered.
     fn note_complete(&mut self, scope: &Scope) {
         if self.faults(scope).iter().all(Fault::is_complete) {
             self.mendable.insert(scope.clone());
         }
     }
 
-    /// The replica keeps what a peer sent, if it stands where the replica misses something.
+    /// Verifies and buffers a record received from a peer, if it overlaps a missing range.
     pub(in crate::replica) fn keep(
         &mut self,
         fleet: FleetId,
@@ -363,12 +363,13 @@ impl Missing {
         }
         let kept_bytes: usize = faults.iter().map(|fault| fault.got_bytes).sum();
         if kept_bytes + bytes.len() > KEPT_BYTES_MAX {
-            tracing::error!(scope = %record.scope(), "the node cannot put back so much of a scope; start it with an empty store");
+            tracing::error!(scope = %record.scope(), "too much of a scope is missing to repair it; start it with an empty store");
             return;
         }
         let mut covered_to = covered_to(&state.covered, &record.chain()).max(trimmed_to);
         if covered_to < record.last().seq {
-            // The replica may miss a checkpoint too, and may have read its scope from the log without it.
+            // The checkpoint that compacts these events may itself be among the recovered ones, and unknown to the
+            // catalog.
             let got = faults.iter().flat_map(Fault::events).filter_map(|event| Checkpoint::in_event(event));
             let rows = got.flat_map(|checkpoint| checkpoint.covered().to_vec());
             let of_chain = rows.filter(|(chain, _)| *chain == record.chain()).map(|(_, seq)| seq);
@@ -380,7 +381,7 @@ impl Missing {
         self.note_complete(record.scope());
     }
 
-    /// The replica takes what it missed of a scope, if it got back all of that.
+    /// Removes and returns a scope's missing ranges, if all of them have been recovered.
     pub(in crate::replica) fn take_complete(&mut self, scope: &Scope) -> Option<Vec<Fault>> {
         self.faults.get(scope).filter(|faults| faults.iter().all(Fault::is_complete))?;
         self.faults.remove(scope)

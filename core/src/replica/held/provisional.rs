@@ -20,22 +20,22 @@ use crate::name::Scope;
 use crate::replica::held::Held;
 use crate::store::{Batch, StoreError, VALUE_BYTES_MAX, keys};
 
-/// Name of the local record.
+/// Name of the node-local store record that persists the provisional state.
 const RECORD: &str = "provisional";
-/// Staged bytes up to which the log commits in one atomic batch.
+/// Maximum staged size in bytes that the log is sure to commit in one atomic batch.
 const ONE_BATCH_BYTES: usize = 256 << 10;
 
-/// The provisional events of a replica.
+/// Tracks which stored hub events are not yet known to belong to a complete state.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Provisional {
     /// For each chain with provisional events, the last sequence number that is complete.
     pub(in crate::replica) boundary: Watermark,
     /// Confirmations that take effect with the next commit.
     pub(in crate::replica) confirmed: Watermark,
-    /// This run's own writes that were deferred, because they may build on provisional events.
+    /// Local writes of this writer epoch that were deferred, because they may depend on provisional events.
     pub(in crate::replica) deferred: Watermark,
     pub(in crate::replica) defers_writes: bool,
-    /// Number of commits in this run that confirmed something.
+    /// Number of commits since the replica was opened that confirmed events.
     pub(in crate::replica) version: u64,
     /// Whether the store has the record, and whether the next commit must replace it.
     is_stored: bool,
@@ -66,7 +66,7 @@ impl Provisional {
         if self.boundary.get(scope, &chain).is_some() {
             self.deferred.raise(scope, chain, last_seq);
         }
-        // The write lands after the recorded position, where a restart would take it for a provisional event.
+        // The write lands after the recorded position, where a restart would mistake it for a provisional event.
         self.is_outdated |= !self.boundary.is_empty();
     }
 
@@ -91,10 +91,10 @@ impl Held {
         self.catalog.head(scope, chain).map_or(0, |head| head.last_place())
     }
 
-    /// Makes the staged events and confirmations durable, with one flush.
+    /// Makes the staged events and confirmations durable with one fsync.
     ///
-    /// A crash may keep any prefix of the batches. The record is therefore written before the first provisional
-    /// event, and advanced only after the last event of the watermark that advances it.
+    /// A crash may keep any prefix of the batches. The record is therefore written before the first provisional event,
+    /// and advanced only after the last event of the watermark that advances it.
     pub(in crate::replica) fn commit_log(&mut self) -> Result<(), StoreError> {
         let had_provisional = !self.provisional.boundary.is_empty();
         let is_changed = self.apply_confirmations() | std::mem::take(&mut self.provisional.is_outdated);

@@ -1,9 +1,9 @@
-//! The replica drops what checkpoints cover. It can still serve a newcomer from what is left, in one pass.
+//! Prunes compacted events from the log, while keeping it replicable to an empty peer in one pass.
 //!
-//! A peer can take an event that builds on what is gone once it knows a checkpoint that covers that. Nodes of one site
-//! write without seeing each other. So some events stand before the checkpoint in the log that neither saw it nor were
-//! seen by it. What those build on stays until a later checkpoint covers them too. The same holds for gaps: a peer
-//! takes a checkpoint once it was told of all that it covers.
+//! A peer can accept an event that depends on pruned ones once it has a checkpoint that compacts them. But the nodes of
+//! a site write concurrently, so the log can contain events before a checkpoint that are concurrent with it. Their
+//! dependencies are retained until a later checkpoint compacts those events too. Gaps have a similar constraint: a peer
+//! accepts a checkpoint only after receiving events or gaps for everything that it compacts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -21,15 +21,15 @@ use crate::replica::held::Held;
 use crate::replica::held::catalog::scope::Covered;
 use crate::store::StoreError;
 
-/// The replica drops covered bytes when they are at least one part of so many of a scope's log.
+/// A scope is pruned once compacted events make up at least 1/N of its log.
 ///
-/// It then writes the rest of the log again: three bytes for each that it drops.
+/// Pruning rewrites the rest of the log, so this limits the write amplification to three bytes per byte dropped.
 const COVERED_SHARE: u64 = 4;
-/// The same while the scope has a tail. What is covered in the tail stays until the next time.
+/// The stricter 1/N threshold while the scope has unflushed entries, which pruning cannot drop.
 const COVERED_SHARE_BUSY: u64 = 2;
 
 impl Held {
-    /// Checkpoints cover enough of a scope's log that dropping it is worth writing the rest again.
+    /// Returns whether enough of a scope's log is compacted to justify rewriting the rest.
     pub(super) fn is_worth_dropping(&self, scope: &Scope) -> bool {
         let Some(state) = self.catalog.scope(scope) else { return false };
         let share = if self.log.has_tail(scope) { COVERED_SHARE_BUSY } else { COVERED_SHARE };
@@ -37,9 +37,7 @@ impl Held {
         covered > 0 && covered.saturating_mul(share) >= state.weight.log_bytes
     }
 
-    /// The replica drops the events of a scope that checkpoints cover, and the boots that are closed.
-    ///
-    /// Costs the size of the scope's log.
+    /// Rewrites a scope's log without its compacted events and fenced writer epochs. Costs the size of the log.
     pub(super) fn drop_covered(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let Some(state) = self.catalog.scope(scope) else { return Ok(()) };
         let covered = state.covered.clone();
@@ -60,10 +58,10 @@ impl Held {
         self.write_scope(scope, settled)
     }
 
-    /// The replica keeps these events though checkpoints cover them, because events behind them build on them.
+    /// Returns the compacted events that must be retained, because a later event depends on them and no checkpoint
+    /// between the two in the log compacts them.
     ///
-    /// No checkpoint stands between them in the log that covers them. What is not settled stays anyway. Costs the
-    /// scope's log.
+    /// Unflushed events are retained anyway. Scans the scope's log.
     fn needed(
         &self,
         scope: &Scope,
@@ -100,10 +98,11 @@ impl Held {
         Ok(needed)
     }
 
-    /// The replica counts again what checkpoints cover, without those beyond a fork and in closed boots.
+    /// Recomputes what a scope's checkpoints compact, ignoring those after a fork or in fenced writer epochs, which
+    /// replicas need not store.
     ///
-    /// No replica has to hold these. Returns whether less is covered than before. The replica then misses
-    /// what it dropped, until a peer has it or another checkpoint comes.
+    /// Returns whether less is compacted than before. The already pruned events then count as missing, until a peer
+    /// sends them or another checkpoint compacts them.
     pub(in crate::replica) fn recount_coverage(&mut self, scope: &Scope) -> Result<bool, StoreError> {
         let before = self.catalog.take_covered(scope);
         if before.is_empty() {
@@ -129,9 +128,9 @@ impl Held {
         Ok(before.iter().any(|(key, rows)| !rows.entries().iter().all(|row| is_covered(key, row))))
     }
 
-    /// The replica learns what an event covers. False if that is nothing.
+    /// Records which events a checkpoint compacts. Returns false if the event is not a checkpoint that compacts any.
     ///
-    /// What a checkpoint covers stays covered, whatever becomes of the checkpoint.
+    /// Compacted events stay compacted even if the checkpoint's author is later revoked.
     pub(in crate::replica) fn learn_coverage(&mut self, event: &Event) -> bool {
         let header = event.header();
         let document = &header.document;
@@ -144,7 +143,7 @@ impl Held {
     }
 }
 
-/// The replica leaves closed boots out when it writes a scope's log again.
+/// Filters the entries of fenced writer epochs out of a scope's log while it is rewritten.
 pub(in crate::replica) struct Closed {
     vector: Vector,
     closings: BTreeMap<Author, Arc<[u8]>>,
@@ -156,10 +155,10 @@ impl Closed {
         Self { vector, closings, placed: BTreeSet::new() }
     }
 
-    /// An entry that stays. The first that goes leaves its place to the closing.
+    /// Returns the entry to keep, if any. An author's first dropped entry is replaced by its epoch fence.
     ///
-    /// So a peer that reads the log from the beginning knows of the closing before checkpoints that list closed boots.
-    /// The closing also stays where it stood, for peers that are on their way there.
+    /// A peer that reads the log from the start thus gets the fence before checkpoints that refer to it. The fence also
+    /// stays at its original position, for peers that are already past the start.
     fn pass(&mut self, entry: Entry) -> Option<Entry> {
         let author = entry.chain.author;
         let is_older = entry.chain.is_closing() && entry.last_seq < self.vector.closed_before(&author);
@@ -175,12 +174,12 @@ impl Closed {
     }
 }
 
-/// What stays of a document behind a place of the log.
+/// What the retained later events of a document need, accumulated while scanning the log backwards.
 #[derive(Default)]
 struct Behind {
-    /// From the last one back.
+    /// The later checkpoints, newest first.
     checkpoints: Vec<Checkpoint>,
-    /// What events build on, and how many of the checkpoints stand behind the first that does.
+    /// Each dependency of a later event, with the number of checkpoints that follow the earliest such event.
     built_on: BTreeMap<EventId, usize>,
 }
 
@@ -204,7 +203,7 @@ pub(in crate::replica) fn is_covered(covered: &Covered, header: &Header) -> bool
     covered.get(&key).is_some_and(|covered| covered.reaches(&header.chain, header.author_seq))
 }
 
-/// An entry of the log, and its record if the replica can read it.
+/// A log entry with its decoded record, or `None` if it cannot be decoded.
 #[derive(Debug, Clone, PartialEq)]
 struct Read {
     entry: Entry,
@@ -212,7 +211,8 @@ struct Read {
 }
 
 impl Read {
-    /// A gap in place of entries up to a position. It needs one position, and takes as many as there are free.
+    /// Creates an entry for a gap that ends at log position `last`. It spans one position per event, as far as they
+    /// exist.
     fn gap(gap: Gap, last: u64) -> Option<Self> {
         let places = gap.last.seq - gap.first_seq + 1;
         let first = (last + 1).saturating_sub(places).max(1);
@@ -224,7 +224,7 @@ impl Read {
     }
 }
 
-/// An entry without the events that go.
+/// Removes the droppable events from an entry's group, leaving a gap if none remains.
 fn thin(read: Read, is_droppable: &impl Fn(&Event) -> bool) -> Option<Read> {
     match &read.record {
         Some(Record::Group(group)) if group.events().any(|event| is_droppable(event)) => {
@@ -235,9 +235,9 @@ fn thin(read: Read, is_droppable: &impl Fn(&Event) -> bool) -> Option<Read> {
     }
 }
 
-/// A gap without the places that entries before it tell of, where copies of groups overlapped.
+/// Shortens or drops a gap that overlaps earlier entries of its chain, as happens when copies of groups overlapped.
 ///
-/// Otherwise a peer that cannot take one of their events yet would take the gap, and the event for gone.
+/// Otherwise a peer that cannot accept one of those events yet would accept the gap, and consider the event pruned.
 fn trim(read: Read, ends: &mut BTreeMap<ChainId, Head>) -> Option<Read> {
     let Some(record @ (Record::Group(_) | Record::Gap(_))) = &read.record else { return Some(read) };
     let end = ends.get(&read.entry.chain).copied();
@@ -255,10 +255,10 @@ fn trim(read: Read, ends: &mut BTreeMap<ChainId, Head>) -> Option<Read> {
     }
 }
 
-/// The replica joins gaps that follow each other in a chain, at the place of the later one.
+/// Merges consecutive gaps of a chain into one, at the position of the later gap, so that pruned events take constant
+/// space.
 ///
-/// So what is covered takes room for one gap, not for as many as there were groups. A gap does not move past a
-/// checkpoint that covers some of it. A newcomer has to be told of the gap first.
+/// A gap never moves past a checkpoint that compacts part of it, because a new peer must receive the gap first.
 fn join_gaps(entries: Vec<Read>) -> Vec<Entry> {
     let mut kept: Vec<Option<Entry>> = Vec::with_capacity(entries.len());
     let mut open: BTreeMap<ChainId, (usize, Gap)> = BTreeMap::new();

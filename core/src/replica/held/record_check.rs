@@ -1,4 +1,4 @@
-//! The replica checks single records that it reads back.
+//! Verifies individual records that are read back from the log.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use crate::event::record::group::Item;
 use crate::ids::EventId;
 use crate::name::Kind;
 
-/// A record of the log whose bytes are what their author signed.
+/// Decodes a record and verifies its signature. Returns `None` if either fails.
 pub(in crate::replica) fn sound(fleet: crate::ids::FleetId, bytes: &[u8]) -> Option<Record> {
     checked(fleet, bytes).ok()
 }
 
-/// The id that a record gives the place `seq`, which is one of its own or the one before it.
+/// Returns the id that a record states for the event `seq`, which is in the record or directly precedes it.
 pub(in crate::replica) fn id_at(record: &Record, seq: u64) -> Option<EventId> {
     if seq + 1 == record.first_seq() {
-        // The first event of a boot names one of another chain.
+        // The first event of a writer epoch links to an event of another chain.
         return record.previous().filter(|_| seq > 0);
     }
     match record {
@@ -30,19 +30,19 @@ pub(in crate::replica) fn id_at(record: &Record, seq: u64) -> Option<EventId> {
     }
 }
 
-/// Checkpoints cover a chain up to this place. It is 0 if none does.
+/// Returns the highest sequence number of a chain that any checkpoint compacts, or 0 if none does.
 pub(in crate::replica) fn covered_to(covered: &BTreeMap<(Kind, String), Chains>, chain: &ChainId) -> u64 {
     covered.values().map(|covered| covered.seq(chain)).max().unwrap_or(0)
 }
 
-/// Why an entry of the log counts as if it were not there.
+/// Why a log entry is treated as if it were missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(in crate::replica) enum Flaw {
-    #[error("it is no record")]
+    #[error("it cannot be decoded")]
     Malformed,
-    #[error("its signature is not its author's")]
+    #[error("its signature is invalid")]
     Signature,
-    #[error("it does not follow what stands before it in its chain")]
+    #[error("it does not link to the previous event of its chain")]
     Unlinked,
 }
 

@@ -1,11 +1,11 @@
-//! The replica settles its log: it moves what it committed from the tail to where it stays.
+//! Flushes committed entries from the shared log to per-scope segments.
 //!
-//! It settles a part of the tail at a time: the scopes of its oldest entries, each with all that the tail holds of it.
-//! So it writes a scope's run and record once for many events. It first writes the records of the documents that
-//! changed. Then it writes the runs and the record of each scope, in one batch or several.
+//! Each flush takes the scopes of the oldest entries, each with all its unflushed entries, so that a scope's segment
+//! and record are written once for many events. It first writes the records of the changed documents, then each scope's
+//! segments and record, in one or more batches.
 //!
-//! A crash in between is harmless. A document's record says which position it has executed, and a scope's record says
-//! from where the tail still counts. Nothing here needs a flush, as the store keeps batches in order.
+//! A crash in between is harmless: a document's record holds the position that it has applied, and a scope's record the
+//! position from which to replay the shared log. No fsync is needed, because the store applies batches in order.
 
 use std::collections::BTreeSet;
 
@@ -15,22 +15,21 @@ use crate::replica::held::Held;
 use crate::replica::held::catalog::scope::encode_document;
 use crate::store::{BATCH_KEYS_MAX, Batch, StoreError, VALUE_BYTES_MAX, keys};
 
-/// The replica settles this much at a time, some milliseconds' work. The last scope may make it twice that.
+/// Amount of the shared log that one flush moves: a few milliseconds of work. The last scope may double it.
 pub(in crate::replica) const SETTLE_SIZE: Size = Size { events: 256, bytes: 128 << 10 };
-/// A batch of documents' records is applied when it has grown to this many bytes.
+/// Size in bytes at which a batch of document records is applied to the store.
 const DOCUMENT_BATCH_BYTES: usize = 1 << 20;
 
 impl Held {
-    /// The replica has staged something that its next commit makes durable.
+    /// Returns whether any events are staged and not yet committed.
     pub(in crate::replica) fn has_staged(&self) -> bool {
         self.signer.has_open_group() || !self.log.staged().is_empty()
     }
 
-    /// The replica settles the scopes of the oldest entries of the tail. False if it had nothing to write.
+    /// Flushes the scopes of the oldest shared log entries to segments. Returns false if it had nothing to write.
     ///
-    /// An event changes only documents of its own scope, except enrolments and revocations. The replica writes the
-    /// documents that these changed before it settles anything. Once the event has left the tail, no record tells of
-    /// them.
+    /// Enrolments and revocations can change documents in other scopes. Those are written first, because once the event
+    /// has left the shared log, recovery would not replay them.
     pub(in crate::replica) fn settle_oldest(&mut self, size: Size) -> Result<bool, StoreError> {
         let parts = self.log.oldest(size);
         let mut documents = self.catalog.take_rebuilt();
@@ -55,14 +54,14 @@ impl Held {
         Ok(!parts.is_empty() || !documents.is_empty() || entries > 0)
     }
 
-    /// The replica writes the record of a scope whose log is settled up to a position.
+    /// Writes the metadata record of a scope whose log is flushed up to a position.
     pub(in crate::replica) fn write_scope(&mut self, scope: &Scope, settled: u64) -> Result<(), StoreError> {
         let mut batch = Batch::default();
         batch.put(keys::SCOPE.key(scope), self.catalog.encode_scope(scope, settled)?);
         self.log.store_mut().apply(batch)
     }
 
-    /// The replica drops the covered events that a scope's log holds.
+    /// Prunes a scope's compacted events, if it has any checkpoint.
     pub(in crate::replica) fn compact_scope(&mut self, scope: &Scope) -> Result<(), StoreError> {
         if self.catalog.scope(scope).is_none_or(|state| state.covered.is_empty()) {
             return Ok(());
@@ -70,7 +69,7 @@ impl Held {
         self.drop_covered(scope)
     }
 
-    /// The replica writes the records of all scopes.
+    /// Writes the metadata records of all scopes.
     pub(in crate::replica) fn write_scopes(&mut self) -> Result<(), StoreError> {
         for (scope, state) in self.catalog.scopes() {
             let mut batch = Batch::default();
@@ -85,8 +84,8 @@ impl Held {
         for document in documents {
             if let (Some(state), Some(entry)) = (self.catalog.state(document), self.catalog.entry(document)) {
                 match encode_document(entry.version, state) {
-                    // No honest node writes that much. The replica executes the events when it reads the
-                    // document.
+                    // No well-behaved node writes that much. Without a record, reads rebuild the document from its
+                    // events.
                     record if record.len() > VALUE_BYTES_MAX => batch.delete(keys::document(document)),
                     record => batch.put(keys::document(document), record),
                 }
@@ -106,7 +105,7 @@ impl Held {
                 return Ok(());
             }
             self.catalog.note_settled(scope, position, bytes);
-            // The record may know more than is settled by then. The replica replays what follows over it.
+            // The record may already reflect later entries. Recovery replays those on top of it, which is idempotent.
             batch.put(keys::SCOPE.key(scope), self.catalog.encode_scope(scope, position)?);
             self.log.store_mut().apply(batch)?;
             self.log.settled(scope, position);

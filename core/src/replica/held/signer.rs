@@ -1,7 +1,6 @@
-//! The replica signs here what it writes, and consecutive events of a chain together.
+//! Signs local events, batching consecutive events of a chain under one signature.
 //!
-//! Such events form a *group*, which stays open for further ones. The replica closes it before it stages
-//! anything else.
+//! Such events form a *group*, which stays open for more. The replica signs and closes it before staging anything else.
 
 use std::sync::Arc;
 
@@ -16,25 +15,23 @@ use crate::ids::{Author, Boot, FleetId};
 use crate::log::Entry;
 use crate::name::Scope;
 
-/// The replica closes a group before the operations of its events exceed this many bytes.
-///
-/// A larger write has a group of its own.
+/// Maximum size in bytes of the operations in an open group. A larger write gets a group of its own.
 const OPEN_GROUP_BYTES_MAX: usize = 64 * 1024;
 
-/// The node has its own key at this index.
+/// Index of the node's own key among the signing keys.
 pub(in crate::replica) const OWN: usize = 0;
 
-/// The replica keeps here the keys with which it writes, and the group that is open.
+/// The replica's signing keys, and the open group of local events that are not signed yet.
 #[derive(Debug)]
 pub(in crate::replica) struct Signer {
-    /// Each key writes in its own boot.
+    /// The signing keys, each with the writer epoch in which it writes.
     authors: Vec<(SigningKey, Boot)>,
     open: Option<OpenGroup>,
-    /// A group may grow to the largest one that replicas accept.
+    /// Whether a group may exceed [`OPEN_GROUP_BYTES_MAX`], up to the largest size that replicas accept.
     is_large_allowed: bool,
 }
 
-/// The events of this group will share a signature.
+/// Local events that will share one signature, and to which more can still be added.
 #[derive(Debug)]
 struct OpenGroup {
     scope: Scope,
@@ -46,55 +43,55 @@ struct OpenGroup {
 }
 
 impl Signer {
-    /// The node signs with `key` in this boot.
+    /// Creates a signer with the node's own key and writer epoch.
     pub(in crate::replica) fn new(key: SigningKey, boot: Boot) -> Self {
         Self { authors: vec![(key, boot)], open: None, is_large_allowed: false }
     }
 
-    /// The replica can write with a further key.
+    /// Adds a further signing key with its writer epoch.
     pub(in crate::replica) fn add(&mut self, key: SigningKey, boot: Boot) {
         self.authors.push((key, boot));
     }
 
-    /// The replica can write as these authors, as the node itself first.
+    /// Iterates over the public keys with which the replica can write, the node's own first.
     pub(in crate::replica) fn authors(&self) -> impl Iterator<Item = Author> + '_ {
         (0..self.authors.len()).map(|index| self.author(index))
     }
 
-    /// The author whose key stands at an index.
+    /// Returns the public key at an index.
     pub(in crate::replica) fn author(&self, index: usize) -> Author {
         Author(self.authors[index].0.verifying_key().to_bytes())
     }
 
-    /// The boot in which the key at an index writes.
+    /// Returns the writer epoch of the key at an index.
     pub(in crate::replica) fn boot(&self, index: usize) -> Boot {
         self.authors[index].1
     }
 
-    /// The index of an author's key. `None` if the replica does not have the key.
+    /// Returns the index of an author's key, or `None` if the replica does not have it.
     ///
-    /// A key that was added several times writes in its last boot.
+    /// For a key that was added several times, it returns the last index.
     pub(in crate::replica) fn index_of(&self, author: &Author) -> Option<usize> {
         (0..self.authors.len()).rfind(|index| self.author(*index) == *author)
     }
 
-    /// The key at an index goes on in a boot that started no earlier than `started_ms`.
+    /// Moves the key at an index to a writer epoch that starts no earlier than `started_ms`.
     pub(in crate::replica) fn begin_no_earlier(&mut self, index: usize, started_ms: u64) {
         let boot = &mut self.authors[index].1;
         *boot = boot.no_earlier(started_ms);
     }
 
-    /// The node signs bytes that are no record.
+    /// Signs a message other than a log record with the node's own key.
     pub(in crate::replica) fn sign(&self, message: &[u8]) -> [u8; 64] {
         self.authors[OWN].0.sign(message).to_bytes()
     }
 
-    /// The key at an index signs an event that shares its signature with no other.
+    /// Signs a single event as a group of its own, with the key at an index.
     pub(in crate::replica) fn sign_alone(&self, index: usize, event: Event) -> Group {
         Group::sign(&self.authors[index].0, vec![Arc::new(event)])
     }
 
-    /// The node signs that its boots from before a time are closed in a scope, where it holds `held`.
+    /// Signs a fence of the node's writer epochs before `before_ms` in a scope whose version vector is `held`.
     pub(in crate::replica) fn sign_closing(
         &self,
         fleet: FleetId,
@@ -105,7 +102,7 @@ impl Signer {
         Closing::sign(&self.authors[OWN].0, fleet, scope, before_ms, held)
     }
 
-    /// The open group has room for all events of a write, and these continue its chain.
+    /// Returns whether all events of a write fit in the open group and belong to its chain.
     pub(super) fn has_room_for(&self, scope: &Scope, events: &[Arc<Event>]) -> bool {
         self.open.as_ref().is_some_and(|group| {
             group.events.last().is_some_and(|last| last.header().chain == events[0].header().chain)
@@ -115,14 +112,14 @@ impl Signer {
         })
     }
 
-    /// The replica keeps writes in one group that are too large for an ordinary one, or no longer does.
+    /// Allows or forbids groups above the ordinary size limit, for writes that must share one group.
     pub(in crate::replica) fn allow_large_groups(&mut self, is_allowed: bool) {
         self.is_large_allowed = is_allowed;
     }
 
-    /// The replica adds the events of a write to the open group, or opens one with them.
+    /// Adds the events of a write to the open group, or opens a new one at `position`.
     ///
-    /// The position of the first follows that of the event before in the group.
+    /// Their log positions must directly follow those of the group's earlier events.
     pub(super) fn add_events(&mut self, author: usize, scope: &Scope, events: &[Arc<Event>], position: u64) {
         let group = self.open.get_or_insert_with(|| OpenGroup {
             scope: scope.clone(),
@@ -135,29 +132,29 @@ impl Signer {
         group.bytes += bytes_of(events);
     }
 
-    /// The replica has written events that no signature covers yet.
+    /// Returns whether any local events are not signed yet.
     pub(super) fn has_open_group(&self) -> bool {
         self.open.is_some()
     }
 
-    /// The events of a scope that no signature covers yet, with their positions.
+    /// Iterates over a scope's local events that are not signed yet, with their positions.
     pub(super) fn open_events(&self, scope: &Scope) -> impl Iterator<Item = (&Arc<Event>, u64)> {
         let group = self.open.as_ref().filter(|group| group.scope == *scope);
         group.into_iter().flat_map(|group| group.events.iter().zip(group.first..))
     }
 
-    /// The replica signs the open group. Returns what the log of the scope takes for it.
+    /// Signs and closes the open group, if any. Returns its scope and the log entry to stage.
     pub(in crate::replica) fn close_group(&mut self) -> Option<(Scope, Entry)> {
         let OpenGroup { scope, first, events, author, .. } = self.open.take()?;
         let _step = tracing::trace_span!("sign").entered();
         let places = events.len() as u64;
         let record = Record::Group(Group::sign(&self.authors[author].0, events));
         let entry = Entry::new(first, places, record.encode().into());
-        Some((scope, entry.expect("a record that was just encoded has a chain and a place")))
+        Some((scope, entry.expect("a freshly encoded record has a chain and a sequence number")))
     }
 }
 
-/// The operations or snapshots of these events have so many bytes.
+/// Returns the total size in bytes of these events' operations or snapshot data.
 fn bytes_of(events: &[Arc<Event>]) -> usize {
     events
         .iter()

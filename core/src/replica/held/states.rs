@@ -1,4 +1,4 @@
-//! The replica reads documents as it last executed them, or as their events make them.
+//! Reads document states: from the cache or the stored record, or by replaying their events.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::replica::held::catalog::scope::decode_document;
 use crate::replica::held::history::HistoryEntry;
 use crate::store::{StoreError, keys};
 
-/// A document as it is now.
+/// A live document as a JSON resource, with its version.
 #[derive(Debug, Clone)]
 pub struct View {
-    /// Which document.
+    /// The document's kind, namespace and name.
     pub document: Document,
     /// The resource: `apiVersion`, `kind`, `metadata`, `spec`, `status`.
     pub resource: Arc<Value>,
@@ -24,7 +24,7 @@ pub struct View {
 }
 
 impl Held {
-    /// A document's view as the replica last executed it. `None` if the document does not exist or is deleted.
+    /// Returns a document's view as last applied, even if it is outdated. `None` if it does not exist or is deleted.
     pub(in crate::replica) fn get_executed(&self, document: &Document) -> Result<Option<View>, StoreError> {
         if document.kind() == Kind::Entry {
             let record = self.load_entry(document)?;
@@ -68,7 +68,7 @@ impl Held {
 
     /// Rebuilds a document whose record is lost, and fails if its last event is lost too.
     ///
-    /// Reading a history skips unreadable runs, so the result could otherwise be an older or an empty document.
+    /// Reading a history skips unreadable segments, so the result could otherwise be a stale or empty document.
     fn replay_up_to(&self, document: &Document, version: u64) -> Result<Arc<DocumentState>, StoreError> {
         let (history, scope) = (self.history(document)?, document.scope());
         let has_gaps = self.log.is_suspect(&scope) || self.missing.has_faults(&scope);
@@ -79,7 +79,7 @@ impl Held {
         self.executed_anew(document, &history)
     }
 
-    /// The documents of a kind, in one namespace or in all, that carry every label.
+    /// Returns views of the documents of a kind that have all `labels`, in one namespace or all.
     pub(in crate::replica) fn list(
         &self,
         kind: Kind,
@@ -93,7 +93,7 @@ impl Held {
         Ok(views)
     }
 
-    /// The state of a document as the replica last executed it, from memory or from its record.
+    /// Returns a document's state as last applied: from the cache, from its stored record, or else by a replay.
     pub(in crate::replica) fn load_executed(
         &self,
         document: &Document,
@@ -126,7 +126,7 @@ impl Held {
         }
     }
 
-    /// The state that the events of a document make. The replica does not keep it. Costs the scope's log.
+    /// Rebuilds a document's state from its events, without caching it. Scans the scope's log.
     pub(in crate::replica) fn load_anew(
         &self,
         document: &Document,
@@ -134,7 +134,7 @@ impl Held {
         self.executed_anew(document, &self.history(document)?)
     }
 
-    /// The state that a document's history makes. The replica does not keep it.
+    /// Rebuilds a document's state from the given history, without caching it.
     pub(in crate::replica) fn executed_anew(
         &self,
         document: &Document,
@@ -145,15 +145,15 @@ impl Held {
             Ok(state) => Ok(Arc::new(state)),
             Err(error) => {
                 let reason =
-                    format!("the record of {document} is lost, and so is what it is made of: {error}");
+                    format!("the record of {document} is lost, and it cannot be rebuilt from its events: {error}");
                 Err(StoreError::Damaged { key: Some(keys::document(document)), reason })
             }
         }
     }
 
-    /// The record of a document: the position up to which it has executed events, and its state.
+    /// Reads a document's stored record: the position of its last applied event, and its state.
     ///
-    /// The replica ignores a record of an older version.
+    /// A record of an older version is treated as absent.
     pub(in crate::replica) fn stored(
         &self,
         document: &Document,
@@ -165,7 +165,7 @@ impl Held {
 }
 
 impl View {
-    /// A document in this state.
+    /// Builds the view of a document from its state.
     fn of(document: &Document, state: &DocumentState, version: u64) -> Self {
         Self {
             document: document.clone(),
@@ -174,7 +174,7 @@ impl View {
         }
     }
 
-    /// A document in this state. `None` if it does not exist or is deleted.
+    /// Builds the view of a document from its state, or returns `None` if it does not exist or is deleted.
     pub(in crate::replica) fn if_exists(
         document: &Document,
         state: &DocumentState,

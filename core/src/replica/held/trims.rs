@@ -1,8 +1,8 @@
-//! What the replica knows of the trims of its scopes of entries, and the dropping of trimmed events from its log.
+//! Tracks the trims of scopes of entries, and drops the trimmed events from the log.
 //!
-//! The fleet's authority announces a trim by a *statement*, a `Setting` in the fleet's scope. From then on a replica
-//! accepts gaps up to the statement's *horizon*, and events whose dependencies are missing. Once it also holds the
-//! snapshots, it *activates* the trim: the snapshots count, and no event up to the horizon does.
+//! The fleet authority announces a trim with a *statement*, a `Setting` in the fleet scope. From then on a replica
+//! accepts gaps up to the statement's *horizon*, and events whose dependencies are missing. Once it also stores the
+//! snapshots, it *activates* the trim: the snapshots take effect, and all events up to the horizon are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -24,19 +24,19 @@ use crate::replica::held::history::HistoryEntry;
 use crate::store::keys::EntryIndex;
 use crate::store::{Batch, StoreError};
 
-/// What the names of statements begin with. The namespace and the collection follow.
+/// Name prefix of a trim statement's `Setting`, followed by the namespace and the collection.
 const NAME_PREFIX: &str = "trim.";
 const EPOCH_PATH: &str = "/spec/epoch";
-/// What the register of each chain begins with. `AUTHOR.BOOT` follows.
+/// Path prefix of the per-chain registers in a trim statement, followed by `AUTHOR.EPOCH`.
 const CHAINS_PATH: &str = "/spec/chains/";
 
 /// The authority's announcement of a trim. It includes the earlier ones, and concurrent ones merge to their maximum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::replica) struct TrimStatement {
     pub(in crate::replica) epoch: u64,
-    /// The last events that are dropped.
+    /// The trim horizon: the last dropped event of each chain.
     pub(in crate::replica) horizon: Vector,
-    /// The last sequence number of each chain that the authority held after its last snapshot.
+    /// The last sequence number of each chain that the authority stored after its last snapshot.
     pub(in crate::replica) end: BTreeMap<ChainId, u64>,
 }
 
@@ -84,7 +84,7 @@ impl TrimStatement {
     }
 }
 
-/// The statements, and how far this replica has carried them out.
+/// The trim statements of all scopes, and how far this replica has carried them out.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Trims {
     statements: BTreeMap<Scope, TrimStatement>,
@@ -98,11 +98,11 @@ pub(in crate::replica) struct Trims {
 struct Progress {
     /// The epoch of the active trim, or 0.
     epoch: u64,
-    /// Its horizon, in the order of the chains.
+    /// The horizon of the active trim, sorted by chain.
     horizon: Vec<(ChainId, Head)>,
     /// The greatest position of a dropped event or of a gap.
     trimmed_through: u64,
-    /// No event has a smaller position.
+    /// The lowest log position at which the scope may still have an event.
     kept_from: u64,
     pass: Option<Pass>,
     #[serde(skip)]
@@ -134,7 +134,7 @@ impl Progress {
 }
 
 impl Trims {
-    /// Reads the statement in a document, if it has one.
+    /// Records the trim statement in a document, if it contains one.
     pub(in crate::replica) fn learn(&mut self, document: &Document, state: &DocumentState) {
         if document.kind() == Kind::Setting
             && let Some((scope, statement)) = TrimStatement::read(document, state)
@@ -204,7 +204,8 @@ impl Trims {
         event.snapshot_epoch().is_some_and(|epoch| epoch <= self.epoch(scope))
     }
 
-    /// Removes the dropped events from an entry's history, and voids the snapshots that do not count yet.
+    /// Removes the dropped events from an entry's history, and invalidates the snapshots of trims that are not active
+    /// yet.
     pub(super) fn filter(&self, scope: &Scope, history: &mut Vec<HistoryEntry>) {
         history.retain(|row| !self.drops(scope, &row.event));
         for row in history.iter_mut().filter(|row| row.event.is_snapshot() && row.effect.is_effective()) {
@@ -230,7 +231,8 @@ impl Trims {
         }
     }
 
-    /// Forgets the positions of a scope whose log is replayed, and has its log up to `settled` trimmed again.
+    /// Resets the recorded positions of a scope whose log is being replayed, and schedules a new trim pass up to
+    /// `flushed`.
     pub(in crate::replica) fn restart(&mut self, scope: &Scope, settled: u64) {
         if let Some(progress) = self.progress.get_mut(scope) {
             (progress.trimmed_through, progress.kept_from, progress.is_unwritten) = (0, 0, true);
@@ -287,7 +289,7 @@ impl Held {
         Ok(())
     }
 
-    /// Returns a scope whose newest trim is not active, though all its snapshots are here.
+    /// Returns a scope whose newest trim is not active yet, although all its snapshots have arrived.
     pub(in crate::replica) fn trim_to_activate(&self) -> Option<&Scope> {
         let is_due = |(scope, statement): &(&Scope, &TrimStatement)| {
             let is_held =
@@ -303,7 +305,8 @@ impl Held {
         self.trims.progress.iter().find(|(_, progress)| progress.pass.is_some()).map(|(scope, _)| scope)
     }
 
-    /// Activates the newest trim of a scope. The log must be settled, and all entries of the scope outdated.
+    /// Activates the newest trim of a scope. The shared log must be flushed, and all entries of the scope marked
+    /// outdated.
     pub(in crate::replica) fn activate_trim(&mut self, scope: &Scope) -> Result<(), StoreError> {
         let Some(epoch) = self.trims.statement(scope).map(|statement| statement.epoch) else { return Ok(()) };
         let horizon = self.trims.horizon(scope).iter().collect();

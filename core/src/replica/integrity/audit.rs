@@ -1,18 +1,19 @@
-//! Examining: is everything that is held what its authors signed, and everything read off it what follows?
+//! Verification (`audit verify`): checks that the stored events are what their authors signed, and that all derived
+//! data follows from them.
 //!
-//! A scrub asks whether something was lost. An examination asks whether the store was tampered with. It goes through a
-//! scope's log like a peer that trusts nothing. It names whatever would be different if every record had come by way of
-//! [`Replica::merge`], and every projection from what is held.
+//! A scrub detects loss, while a verification detects tampering. It reads a scope's log like an untrusting peer, and
+//! reports whatever would differ if every record had arrived through [`Replica::merge`] and all derived data were
+//! recomputed.
 //!
-//! 1. Each entry of the log is a record of the scope, signed by its author, at a position of its own, and follows
-//!    what stands before it in its chain; each author was enrolled by a key that could; no place of a chain is
-//!    absent unless a checkpoint stands for it; the ends of the chains are those of the vector; what is kept of keys
-//!    is what events say of them.
-//! 2. Each document is executed again from its events, a bounded part of the documents at a time: causes, Lamport
-//!    times and incarnations follow, and what is kept of the document is what that comes to.
+//! 1. Each log entry must be a record of the scope, validly signed, at its own position, and linked to its predecessor.
+//!    Each author must have been enrolled by an authorised key. No event may be absent unless a checkpoint compacts it.
+//!    The chains must end where the version vector says, and the recorded enrolments and revocations must match the
+//!    events.
+//! 2. Each document is replayed from its events, a bounded number at a time. Dependencies, Lamport times and
+//!    incarnations must be consistent, and the stored state must equal the result.
 //!
-//! It changes nothing, so that evidence stays what it is. What needs the replica is a small step on its owner's
-//! thread, [`Replica::examine_part`]; what costs is [`Examination::work`], which any thread can do.
+//! It changes nothing, in order to preserve evidence. [`Replica::examine_part`] is a short step on the writer thread,
+//! and the expensive part, [`ScopeVerification::work`], can run on any thread.
 
 mod documents;
 mod finding;
@@ -39,73 +40,73 @@ use crate::store::StoreError;
 
 pub use finding::{Finding, FindingKind};
 
-/// Most findings of one scope that are named; more are counted.
+/// Maximum number of findings listed per scope. Further ones are only counted.
 const FINDINGS_MAX: usize = 64;
 
-/// What an examination found out about one scope.
+/// The result of verifying one scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Examined {
-    /// The scope.
+    /// The scope that was verified.
     pub scope: Scope,
-    /// What was checked.
+    /// How much was checked.
     pub counts: ExaminedCounts,
-    /// What is not as it should be, at most 64 of them.
+    /// The first 64 inconsistencies that were found.
     pub findings: Vec<Finding>,
-    /// How many there are, those that are not named included.
+    /// Total number of findings, including those that are not listed.
     pub findings_total: u64,
 }
 
-/// How much an examination checked.
+/// How much a verification has checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ExaminedCounts {
-    /// Bytes of log.
+    /// Number of log bytes read.
     pub bytes: u64,
-    /// Records of the log: groups, gaps, forks and closings.
+    /// Number of log records: groups, gaps, forks and epoch fences.
     pub records: u64,
-    /// Signatures checked: one a group or closing, two a fork.
+    /// Number of signatures verified: one per group or epoch fence, two per fork.
     pub signatures: u64,
-    /// Events.
+    /// Number of events checked.
     pub events: u64,
-    /// Of these, events without effect, which are no findings.
+    /// Number of those events that are invalidated, which is not a finding.
     pub void: u64,
-    /// Chains followed from their first place to their head.
+    /// Number of chains followed from their first event to their head.
     pub chains: u64,
-    /// Statements about keys that were compared with the events that make them.
+    /// Number of recorded enrolments and revocations that were compared with their events.
     pub statements: u64,
-    /// Documents executed again and compared.
+    /// Number of documents that were replayed and compared.
     pub documents: u64,
-    /// Documents that could not be compared: events are missing, or they changed each time that they were looked at.
+    /// Number of documents that could not be compared, because events are missing or they changed during every attempt.
     pub documents_left: u64,
 }
 
-/// An examination of one scope under way.
+/// A verification of one scope in progress.
 ///
-/// The caller calls [`Replica::examine_part`] and [`Examination::work`] in turns until the former gives the outcome.
+/// The caller alternates [`Replica::examine_part`] and [`ScopeVerification::work`] until the former returns the report.
 #[derive(Debug)]
 pub struct Examination {
     fleet: FleetId,
-    /// Follows the chains.
+    /// The scrub that follows the chains through the log.
     chains: Scrub,
     phase: Phase,
-    /// Read, and not worked on yet.
+    /// Log entries that were read and not checked yet.
     entries: Vec<Entry>,
-    /// Worked on, and not yet held against what is known of keys.
+    /// Checked events, with their positions, that have yet to be compared with the known keys.
     events: Vec<(Arc<Event>, u64)>,
     /// Position of the last entry that was read.
     last_position: u64,
     strange_chains: BTreeSet<ChainId>,
-    /// Whether the log is not whole, so that documents cannot be executed.
+    /// Whether the log is damaged or incomplete, so that documents cannot be replayed.
     is_torn: bool,
-    /// What is kept of keys and was not met in an event yet.
+    /// Recorded enrolments and revocations for which no event has been found yet.
     statements: Vec<Statement>,
-    /// Documents to be compared, with the bytes of their events, about.
+    /// Documents that remain to be compared, with the approximate size of their histories.
     documents: BTreeMap<(Kind, String), Weight>,
-    /// The same of those that are being looked at.
+    /// The documents of the batch that is being compared.
     tries: BTreeMap<(Kind, String), Weight>,
     found: Examined,
 }
 
-/// How much a document's history takes, and how often it had changed when it was looked at.
+/// The size of a document's history, and how often its comparison was retried because it had changed.
 #[derive(Debug, Clone, Copy, Default)]
 struct Weight {
     bytes: usize,
@@ -114,22 +115,22 @@ struct Weight {
 
 #[derive(Debug)]
 enum Phase {
-    /// Reading the log for the chains; true once it has ended.
+    /// Reading the log to check the chains. The flag is true once its end is reached.
     Chains(bool),
-    /// Reading the log for some of the documents.
+    /// Reading the log to replay one batch of documents.
     Documents(Box<Batch>),
     Done,
 }
 
 impl Replica {
-    /// Begins to examine a scope; nothing is read yet. `None` if nothing is held of it.
+    /// Starts verifying a scope, without reading anything yet. Returns `None` if the replica does not store the scope.
     pub fn begin_examination(&self, scope: &Scope) -> Option<Examination> {
         Examination::begin(self.held(), scope)
     }
 
-    /// The replica goes on with an examination. It reads about `bytes_max` bytes of log, or compares some documents.
+    /// Advances a verification by reading about `bytes_max` bytes of log or comparing a batch of documents.
     ///
-    /// Returns the outcome once there is one. Starts over if the replica wrote the log again meanwhile.
+    /// Returns the report once it is finished. Starts over if the scope's log has been rewritten meanwhile.
     pub fn examine_part(
         &self,
         examination: &mut Examination,
@@ -140,7 +141,7 @@ impl Replica {
 }
 
 impl Examination {
-    /// See [`Replica::begin_examination`].
+    /// Starts verifying a scope, or returns `None` if it is not stored: see [`Replica::begin_examination`].
     fn begin(held: &Held, scope: &Scope) -> Option<Self> {
         let chains = Scrub::begin(held, scope)?;
         let statements = held.catalog.scope(scope)?.statements.clone();
@@ -161,12 +162,12 @@ impl Examination {
         })
     }
 
-    /// See [`Replica::examine_part`].
+    /// Runs one verification step, and returns the report when finished: see [`Replica::examine_part`].
     fn go_on(&mut self, documents: &Documents, bytes_max: usize) -> Result<Option<Examined>, StoreError> {
         if !self.chains.is_current(&documents.held.catalog) {
             match Self::begin(&documents.held, &self.found.scope) {
                 Some(restarted) => *self = restarted,
-                // The scope was left.
+                // The scope has been evicted.
                 None => return Ok(Some(self.found.clone())),
             }
         }
@@ -200,7 +201,7 @@ impl Examination {
         Ok(read.end || read.next >= until)
     }
 
-    /// Holds what was read against what is known of keys.
+    /// Checks the events read so far against the recorded enrolments and revocations.
     fn judge(&mut self, documents: &Documents) {
         for (event, position) in std::mem::take(&mut self.events) {
             let header = event.header();
@@ -220,12 +221,12 @@ impl Examination {
         }
     }
 
-    /// What the end of the log tells: places that are absent, chains that end otherwise than the vector says, and
-    /// statements that no event makes.
+    /// Reports what only shows at the end of the log: missing events, chains that disagree with the version vector, and
+    /// key statements that no event makes.
     fn conclude_chains(&mut self, documents: &Documents) {
         self.compare_ends();
         for statement in std::mem::take(&mut self.statements) {
-            // Of what came after the examination began nothing was read.
+            // Events that arrived after the verification began were not read.
             if self.chains.vector.covers(&statement.chain, statement.seq) {
                 let mut finding = Finding::at(FindingKind::KeysInvented, None);
                 (finding.chain, finding.seqs) = (Some(statement.chain), Some((statement.seq, statement.seq)));
@@ -238,7 +239,7 @@ impl Examination {
             self.note(finding);
         }
         if self.is_torn {
-            // What is left of their events does not make them.
+            // The documents cannot be rebuilt from the remaining events.
             self.found.counts.documents_left += self.documents.len() as u64;
             self.documents.clear();
             return;
@@ -249,17 +250,18 @@ impl Examination {
         }
     }
 
-    /// Which scope.
+    /// Returns the scope being verified.
     pub fn scope(&self) -> &Scope {
         &self.found.scope
     }
 
-    /// What was checked so far.
+    /// Returns how much has been checked so far.
     pub fn counts(&self) -> ExaminedCounts {
         self.found.counts
     }
 
-    /// Checks what was read last: signatures and chains, or executes documents. Needs no replica.
+    /// Does the expensive work on the data read last: verifies signatures and chains, or replays documents. Needs no
+    /// replica.
     pub fn work(&mut self) {
         for entry in std::mem::take(&mut self.entries) {
             self.check_entry(&entry);
@@ -282,7 +284,7 @@ impl Examination {
             Record::Fork(_) => 2,
         };
         self.found.counts.signatures += places;
-        // Gaps that were joined span the positions of what stood between them.
+        // A merged gap spans the positions of the entries that lay between its parts.
         let is_gap = matches!(record, Record::Gap(_));
         let is_fork = matches!(record, Record::Fork(_));
         let is_after = if is_gap { entry.last > before } else { entry.first > before };
@@ -304,8 +306,8 @@ impl Examination {
         }
     }
 
-    /// Whether the vector says the same of the ends of the chains as the log does. What is short of the vector is
-    /// missing, which is told elsewhere.
+    /// Reports chains whose log goes beyond the version vector's head or ends in a different event. Shorter ones are
+    /// reported as missing elsewhere.
     fn compare_ends(&mut self) {
         let mut wrong = vec![];
         for (chain, seq, id) in self.chains.ends() {

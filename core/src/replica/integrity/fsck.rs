@@ -1,16 +1,16 @@
-//! Checking a store as a whole, at rest: every invariant that the rest of the code relies on.
+//! Offline consistency check (`fsck`) of a whole store: every invariant that the rest of the code relies on.
 //!
-//! | what | compared with |
+//! | what | checked against |
 //! | --- | --- |
-//! | every record | its checksum, and the keys that this code writes |
-//! | entries of a log | their author's signatures, order of positions, the chains' links, what their events depend on |
-//! | vectors | the heads of what the log holds |
-//! | documents | their events, executed again |
-//! | positions | the last that was given out |
-//! | work that was under way | finished, as the next start would |
+//! | every store record | its checksum, and the set of known keys |
+//! | log entries | their signatures, position order, chain links and dependencies |
+//! | version vectors | the chain heads in the log |
+//! | documents | a replay of their events |
+//! | positions | the highest assigned position |
+//! | interrupted operations | completed, as the next start would |
 //!
-//! The store is opened as a start would, but over an [`OverlayStore`], so that nothing is changed; what is compared
-//! is read by the same code that reads it in use, and by [`super::scrub`].
+//! The store is opened as at a normal start, but through an [`OverlayStore`], so that nothing is changed. The data is
+//! read by the same code as in normal operation, and by [`super::scrub`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,64 +30,64 @@ use crate::replica::merge::quarantine::Lost;
 use crate::replica::{Config, OpenError, Replica};
 use crate::store::{Order, OverlayStore, Store, StoreError, keys, scan_around};
 
-/// Bytes of log that are read at a time.
+/// Number of log bytes read at a time.
 const READ_BYTES: usize = 1 << 20;
-/// Most findings that are kept; more are counted.
+/// Maximum number of defects listed. Further ones are only counted.
 const FINDINGS_MAX: usize = 1_000;
 
-/// What a check looked at, and what is wrong.
+/// The result of `fsck`: how much was checked, and the defects found.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Checked {
-    /// Records of the store.
+    /// Number of store records checked.
     pub records: u64,
-    /// Scopes.
+    /// Number of scopes checked.
     pub scopes: u64,
-    /// Events whose bytes and signatures were checked.
+    /// Number of events whose bytes and signatures were checked.
     pub events: u64,
-    /// Documents that were executed again.
+    /// Number of documents that were replayed and compared.
     pub documents: u64,
-    /// What is wrong, the first of each kind of damage first.
+    /// The defects, in the order in which they were found.
     pub findings: Vec<Defect>,
-    /// Findings beyond those.
+    /// Number of further defects that are not listed.
     pub more: u64,
 }
 
-/// Something that is not as it has to be. Each says what becomes of it.
+/// A defect that `fsck` found in a store. Its message says how it gets repaired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Defect {
-    /// A record that does not match its checksum or its form.
+    /// A store record that fails its checksum or cannot be decoded.
     Damaged {
-        /// Its key.
+        /// The record's store key.
         key: Vec<u8>,
     },
-    /// A record that this software does not know.
+    /// A store record whose key this release does not recognise.
     Unknown {
-        /// Its key.
+        /// The record's store key.
         key: Vec<u8>,
     },
-    /// Events that the store told to hold and does not.
+    /// Events that the store once had and has lost.
     Lost(Lost),
-    /// Events that wait for what is lost.
+    /// Quarantined events, which wait for lost events that they depend on.
     SetAside {
-        /// The scope.
+        /// The scope of the quarantined events.
         scope: Scope,
-        /// How many.
+        /// Number of quarantined events.
         events: u64,
     },
-    /// Places of chains that the vector covers and the log does not hold.
+    /// Events that the version vector includes but the log lacks.
     Missing(Lost),
-    /// An entry of a log that is not what or where it has to be.
+    /// A log entry that is invalid or out of order.
     Log {
-        /// The scope.
+        /// The scope whose log contains the entry.
         scope: Scope,
         /// Position of the entry.
         position: u64,
         /// What is wrong.
         what: LogFlaw,
     },
-    /// A document that is not what its events make it.
+    /// A document whose stored state differs from a replay of its events.
     Document {
-        /// The document.
+        /// The affected document.
         document: Document,
     },
 }
@@ -95,25 +95,25 @@ pub enum Defect {
 /// What is wrong with an entry of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFlaw {
-    /// It cannot be read.
+    /// The entry cannot be decoded.
     Unreadable,
-    /// It stands at a position that is not behind the one before, or was never given out.
+    /// The entry's position is not after the previous one or was never assigned, or it belongs to another scope.
     Position,
-    /// Places of its chain before it are not there.
+    /// Earlier events of the entry's chain are missing.
     Jump,
-    /// It is not linked to the event before it.
+    /// The entry does not link to the previous event of its chain.
     Link,
-    /// An event of it depends on one that is not before it.
+    /// An event in the entry depends on one that does not precede it in the log.
     Dependency,
-    /// Its chain goes further than the vector says, or to another event.
+    /// The entry's chain goes beyond the version vector's head, or ends in a different event.
     Vector,
 }
 
 impl Replica {
-    /// What is wrong with a scope's log, by position. Costs the log.
+    /// Checks a scope's whole log, and returns its flaws with their positions.
     ///
-    /// Every entry has to stand behind what it builds on, so that a newcomer can read the log in one pass. The chains
-    /// have to end where the vector says.
+    /// Every entry must follow its dependencies, so that a new peer can read the log in one pass, and the chains must
+    /// end where the version vector says.
     pub fn log_flaws(&self, scope: &Scope) -> Result<Vec<(u64, LogFlaw)>, StoreError> {
         Followed::flaws(self.held(), scope)
     }
@@ -123,11 +123,11 @@ impl fmt::Display for LogFlaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unreadable => "cannot be read",
-            Self::Position => "stands at a wrong position",
-            Self::Jump => "follows places of its chain that are not there",
+            Self::Position => "is at an invalid position",
+            Self::Jump => "follows events of its chain that are not there",
             Self::Link => "is not linked to the event before it",
-            Self::Dependency => "depends on what is not before it",
-            Self::Vector => "is not what the vector says",
+            Self::Dependency => "depends on an event that does not precede it",
+            Self::Vector => "disagrees with the version vector",
         })
     }
 }
@@ -141,7 +141,7 @@ impl fmt::Display for Defect {
         match self {
             Self::Damaged { key } => write!(
                 f,
-                "record {} cannot be read; what it told of is made anew or fetched from peers at the next start",
+                "record {} cannot be read; its content is rebuilt or fetched from peers at the next start",
                 key.escape_ascii()
             ),
             Self::Unknown { key } => {
@@ -149,10 +149,11 @@ impl fmt::Display for Defect {
             }
             Self::Lost(lost) => {
                 places(f, lost)?;
-                f.write_str(" are lost; a peer that has them gives them back, else write them again")
+                f.write_str(" are lost; a peer that has them restores them, otherwise write them again")
             }
             Self::SetAside { scope, events } => {
-                write!(f, "{events} events of {scope} wait for what is lost; nothing has to be done")
+                write!(f, "{events} events of {scope} are quarantined and wait for what is lost; no action is \
+                     needed")
             }
             Self::Missing(lost) => {
                 places(f, lost)?;
@@ -162,11 +163,11 @@ impl fmt::Display for Defect {
             }
             Self::Log { scope, position, what } => write!(
                 f,
-                "the entry at position {position} of the log of {scope} {what}; start the node where it reaches a peer, \
-                 and if this stays, make its store anew from there"
+                "the entry at position {position} of the log of {scope} {what}; start the node where it \
+                 reaches a peer, and if this persists, recreate its store from that peer"
             ),
             Self::Document { document } => {
-                write!(f, "{document} is not what its events make it; the node executes it anew when it runs")
+                write!(f, "{document} differs from a replay of its events; the node rebuilds it when it runs")
             }
         }
     }
@@ -177,7 +178,7 @@ impl Checked {
         if self.findings.len() < FINDINGS_MAX { self.findings.push(finding) } else { self.more += 1 }
     }
 
-    /// Compares the documents of a scope with what their events make them.
+    /// Compares each stored document of a scope with a replay of its events.
     fn compare_documents(&mut self, documents: &Documents, scope: &Scope) -> Result<(), StoreError> {
         if scope.is_entries() {
             return self.compare_entries(documents, scope);
@@ -206,7 +207,7 @@ impl Checked {
         Ok(())
     }
 
-    /// Checks that the records of entries have all events of the log, and equal what these events make them.
+    /// Checks that the records of entries include all their events in the log, and equal a replay of those events.
     fn compare_entries(&mut self, documents: &Documents, scope: &Scope) -> Result<(), StoreError> {
         let held = &documents.held;
         let (mut wrong, mut after) = (BTreeSet::new(), Some(0));
@@ -234,7 +235,7 @@ impl Checked {
     }
 }
 
-/// Checks a store, which does not change. Costs all of it, some 100 µs an event.
+/// Checks a whole store for defects without changing it. Takes about 100 µs per event.
 pub fn check<S: Store>(store: S, config: Config) -> Result<Checked, OpenError> {
     check_boxed(Box::new(store), config)
 }
@@ -288,18 +289,18 @@ fn check_boxed(store: Box<dyn Store>, config: Config) -> Result<Checked, OpenErr
     Ok(checked)
 }
 
-/// How far the entries of a log were followed.
+/// The state of a scan that checks the order and links of a scope's log entries.
 #[derive(Default)]
 struct Followed {
     position: u64,
     seen: BTreeSet<EventId>,
     heads: BTreeMap<ChainId, (u64, Option<EventId>)>,
-    /// The last event of each chain that is there.
+    /// The last event of each chain that is present in full, not just as an id.
     held: BTreeMap<ChainId, (u64, EventId)>,
 }
 
 impl Followed {
-    /// See [`Replica::log_flaws`].
+    /// Checks a scope's whole log, and returns its flaws with their positions: see [`Replica::log_flaws`].
     fn flaws(held: &Held, scope: &Scope) -> Result<Vec<(u64, LogFlaw)>, StoreError> {
         let mut followed = Self::default();
         let mut flaws = vec![];
@@ -318,7 +319,7 @@ impl Followed {
         for (chain, (seq, id)) in &followed.held {
             let is_so = vector.head(chain).is_some_and(|head| match head.fork_place() {
                 Some(_) => true,
-                // Where the log ends earlier, a scrub names the places.
+                // If the log ends before the vector's head, a scrub reports the missing events.
                 None => head.seq > *seq || (head.seq == *seq && *id == head.id),
             });
             if !is_so {
@@ -356,7 +357,7 @@ impl Followed {
             self.held.insert(group.chain(), (last.header().author_seq, last.id()));
         }
         self.seen.extend(group.items().iter().map(crate::event::record::group::Item::id));
-        // Checkpoints drop what they cover, so only operators' documents keep all of their past.
+        // Checkpoints prune history, so only operator-written documents must have all their dependencies.
         let mut kept = group.events().filter(|event| !event.header().document.is_site_written());
         if !held.trims.is_trimmed(scope)
             && kept.any(|event| event.header().dependencies.iter().any(|id| !self.seen.contains(id)))
@@ -367,9 +368,7 @@ impl Followed {
     }
 }
 
-/// A document as its record has it, or as memory has it if that is newer.
-///
-/// `None` if neither is new enough.
+/// Returns a document's state from its stored record, or from memory if it is dirty. `None` if the record is stale.
 fn recorded(held: &Held, document: &Document) -> Result<Option<DocumentState>, StoreError> {
     if let Some(state) = held.catalog.state(document).filter(|_| held.catalog.is_dirty(document)) {
         return Ok(Some(DocumentState::clone(state)));

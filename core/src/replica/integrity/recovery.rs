@@ -1,22 +1,21 @@
-//! The replica opens over damage: records that do not match their checksums.
+//! Opens a replica despite damaged records, which fail their checksums.
 //!
-//! It leaves such a record out and names it. It gets back what the record told of:
+//! Such a record is skipped and reported, and its content is recovered:
 //!
-//! | record | what becomes of it |
+//! | record | recovery |
 //! | --- | --- |
-//! | run of the log | peers are asked for what is then missing from chains: [`super::scrub`], [`super::repair`] |
-//! | scope | learnt again from the scope's log |
-//! | document | executed again by the next read or scrub |
-//! | fleet and tag | written again, with another tag |
-//! | position | the log's last; another tag tells that positions may be given out again |
-//! | unsettled end of the log | what follows is set aside and merged again: [`crate::replica::merge::quarantine`] |
-//! | documents to be executed again | all are, little by little: [`crate::replica::documents::reexecution`] |
-//! | mark of something unfinished | that is finished or undone, as the other records tell |
+//! | log segment | the missing events are requested from peers: [`super::scrub`], [`super::repair`] |
+//! | scope | rebuilt from the scope's log |
+//! | document | replayed by the next read or scrub |
+//! | fleet and tag | rewritten, with a new tag |
+//! | position | taken from the log; a new tag signals that positions may be reused |
+//! | shared log | later entries are quarantined and merged again: [`crate::replica::merge::quarantine`] |
+//! | pending replays | all documents are replayed in the background: [`crate::replica::documents::reexecution`] |
+//! | marker of an interrupted operation | the operation is finished or rolled back, according to the other records |
 //!
-//! The next scrubs check what was settled, of all scopes soon.
+//! All scopes are then scheduled for an early scrub of their segments.
 //!
-//! Records of scopes and documents that an older version of this software wrote are no damage. The replica makes them
-//! again in the same way, all at once.
+//! Scope and document records written by an older release are not damage, but are rebuilt in the same way, all at once.
 
 use crate::replica::held::catalog::scope::fleet_record;
 use crate::replica::held::damage::Damage;
@@ -25,14 +24,14 @@ use crate::replica::{Config, Replica};
 use crate::store::{Batch, StoreError, keys};
 
 impl Replica {
-    /// The replica could not read the records with these keys when it opened.
+    /// Returns the keys of the store records that were unreadable when the replica opened.
     ///
-    /// It restored what they told of, or misses that until peers give it back: see [`Replica::faults`].
+    /// Their content has been rebuilt, or is missing until peers restore it: see [`Replica::faults`].
     pub fn damaged_records(&self) -> &[Vec<u8>] {
         &self.integrity.damaged
     }
 
-    /// The replica is open, and notes what was damaged.
+    /// Finishes opening after damage: schedules scrubs of all scopes, and draws a new log tag if positions were lost.
     pub(in crate::replica) fn conclude_damage(
         &mut self,
         damage: Damage,

@@ -1,14 +1,14 @@
-//! The replica gets back what its store lost, or what it was never given.
+//! Repairs a log from peers, restoring events that the store lost or never received.
 //!
-//! The documents were executed and the vector is right. So reads and writes go on while something is missing. The
-//! replica asks peers with [`Replica::asking`], as if it had never held anything from the first missing place of each
-//! chain on. [`Replica::merge`] keeps the records for the missing places, in chain order and only if they link. The
-//! replica knows the ids on both sides.
+//! The documents and the version vector already reflect the missing events, so reads and writes continue meanwhile. The
+//! replica sends peers the vector from [`Replica::asking`], in which each chain ends before its first missing event.
+//! [`Replica::merge`] buffers the records for the missing ranges, in chain order and only if they link to the known ids
+//! on both sides.
 //!
-//! Missing events can depend on each other, so the replica can put them in order only together. The commit that
-//! completes the last stretch of a scope puts them back where the log needs them. It then executes the documents again.
+//! Missing events can depend on each other, so they can only be ordered together. The commit that completes a scope's
+//! last range inserts them all into the log in causal order, and then rebuilds their documents.
 //!
-//! What no peer has stays listed. The replica never gives it up by itself, and never hides it.
+//! Events that no peer has stay listed as missing. The replica never abandons or hides them by itself.
 
 pub(in crate::replica) mod reorder;
 
@@ -21,55 +21,54 @@ use crate::replica::integrity::Integrity;
 use crate::replica::integrity::repair::reorder::Arrangement;
 use crate::store::{StoreError, keys};
 
-/// Counts since the replica was opened.
+/// Scrub and repair statistics since the replica was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScrubCounts {
-    /// Scopes that were read back whole.
+    /// Number of completed scope scrubs.
     pub scopes: u64,
-    /// Events that were read back.
+    /// Number of events read back.
     pub events: u64,
-    /// Runs that could not be read and were dropped.
+    /// Number of unreadable segments that were deleted.
     pub runs_dropped: u64,
-    /// Documents that were executed again because their record was lost or stale.
+    /// Number of documents that were rebuilt because their record was lost or stale.
     pub documents_mended: u64,
-    /// Places of chains that were found missing.
+    /// Number of events found missing.
     pub places_missing: u64,
-    /// Places of chains that were got back.
+    /// Number of missing events restored from peers.
     pub places_mended: u64,
 }
 
 impl Replica {
-    /// What is known to be missing of each scope: lost, or beyond a fork and named by a revocation.
+    /// Iterates over each scope's missing ranges: lost events, or events after a fork that a revocation pins.
     pub fn faults(&self) -> impl Iterator<Item = (&Scope, &[Fault])> {
         let named = self.documents.named.faults().filter(|(scope, _)| !self.held().missing.has_faults(scope));
         self.held().missing.all_faults().chain(named)
     }
 
-    /// Whether something is known to be missing of a scope.
+    /// Returns whether any events of a scope are known to be missing.
     pub fn is_faulty(&self, scope: &Scope) -> bool {
         self.held().missing.has_faults(scope) || self.documents.named.is_searched(scope)
     }
 
-    /// Counts of scrubbing and repair since the replica was opened.
+    /// Returns the scrub and repair statistics since the replica was opened.
     pub fn scrub_counts(&self) -> ScrubCounts {
         ScrubCounts { places_missing: self.held().missing.places_missing(), ..self.integrity.counts }
     }
 }
 
 impl Integrity {
-    /// The replica puts back into a scope's log what was missing of it, if it got back all of that. Nothing may be
-    /// staged.
+    /// Inserts a scope's recovered events into its log, if all missing ones have been recovered. Nothing may be staged.
     pub(in crate::replica) fn mend(
         &mut self,
         documents: &mut Documents,
         scope: &Scope,
     ) -> Result<(), StoreError> {
         documents.settle()?;
-        // A scrub may have found more since.
+        // A scrub may have found more missing events in the meantime.
         let Some(faults) = documents.held.missing.take_complete(scope) else { return Ok(()) };
         let Some(state) = documents.held.catalog.scope(scope) else { return Ok(()) };
         let mut arrangement = Arrangement::new(documents.held.fleet, &faults, state);
-        // The replica executes them from all their events, even if it stops in between.
+        // Make sure that their documents are rebuilt even if the node crashes during the rewrite.
         let returned = faults.iter().flat_map(Fault::events).map(|event| &event.header().document);
         documents.held.catalog.outdate(returned, documents.held.log.assigned() + 1);
         // All positions change, and the records of entries refer to them.
@@ -93,7 +92,7 @@ impl Integrity {
             self.counts.places_mended += fault.places();
             tracing::warn!(
                 %scope, author = %fault.chain.author, boot = %fault.chain.boot, from = fault.from_seq, to = fault.to_seq,
-                "missing events were got back from a peer"
+                "missing events were restored from a peer"
             );
             for event in fault.events().filter(|_| !scope.is_entries()) {
                 documents.learn(event, settled)?;

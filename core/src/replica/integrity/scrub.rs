@@ -1,15 +1,15 @@
-//! Scrubbing: is what the vector says still in the store?
+//! Scrubbing: checks that the store still has every event in the version vector.
 //!
-//! Chains are linked by hashes, so a vector commits to every event of its chains, but it is kept in
-//! memory and in a record of its own: it does not notice when a page of the log is lost. A scrub reads a
-//! scope's log back, computes ids, checks signatures, and follows every chain from its first place to
-//! its head. What is not there is a [`Fault`], unless a checkpoint of the chain's site stands for it.
-//! On the way it computes the *held-set hash* of the scope, over the events that are really there and
-//! that no checkpoint covers: replicas with equal vectors and different hashes do not hold the same,
-//! because one of them lost something, or was never given it.
+//! Chains are hash-linked, so a version vector commits to every event, but it is stored separately and does not notice
+//! a lost page of the log. A scrub reads a scope's log back, recomputes ids, verifies signatures, and follows every
+//! chain from its first event to its head. An absent event becomes a [`MissingRange`], unless a checkpoint has
+//! compacted it.
 //!
-//! A scrub goes in steps of bounded cost over what was durable when it began, beside all other work.
-//! What it finds is mended by [`super::repair`].
+//! It also computes the scope's *set hash* over the uncompacted events that are actually present. If two replicas have
+//! equal vectors but different set hashes, one of them lost events or never received them.
+//!
+//! A scrub runs in bounded steps alongside other work, over what was durable when it began. [`super::repair`] repairs
+//! what it finds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -33,53 +33,53 @@ use crate::replica::integrity::Integrity;
 use crate::replica::integrity::set_hash::HeldHash;
 use crate::store::StoreError;
 
-/// Bytes of log for one step of a scrub beside other work: some 10 ms, most of it for signatures.
+/// Number of log bytes for one background scrub step: about 10 ms, mostly for signature checks.
 pub const SCRUB_STEP_BYTES: usize = 64 << 10;
-/// Most documents' records that one step checks.
+/// Maximum number of document records that one step checks.
 const DOCUMENTS_PER_STEP: usize = 64;
 
-/// A scrub of one scope under way. The caller goes on with [`Replica::scrub_part`].
+/// A scrub of one scope in progress. The caller advances it with [`Replica::scrub_part`].
 #[derive(Debug)]
 pub struct Scrub {
     pub(in crate::replica) scope: Scope,
-    /// What was durable when it began.
+    /// The scope's durable version vector when the scrub began.
     pub(in crate::replica) vector: Vector,
     pub(in crate::replica) until: u64,
     covered: BTreeMap<(Kind, String), Chains>,
-    /// The last events that a trim drops.
+    /// The trim horizon: the last event of each chain that a trim drops.
     horizon: Vector,
-    /// The replica had written the scope's log again so often when the scrub began.
+    /// The scope's rewrite count when the scrub began. If it changes, the scrub restarts.
     rewrites: u64,
     pub(in crate::replica) after: u64,
     walks: BTreeMap<ChainId, Walk>,
     held: HeldHash,
-    /// The last event of each chain that was met of each document.
+    /// For each document, the last sequence number of each chain that was found in the log.
     met: BTreeMap<(Kind, String), Chains>,
-    /// Entries whose records lack an event that was met. A scope of entries has this in place of `met`.
+    /// Entries whose records lack an event found in the log. Scopes of entries use this instead of `seen`.
     stale_entries: BTreeSet<Document>,
-    /// Whose closings were met.
+    /// The authors whose epoch fences were found in the log.
     closings: BTreeSet<Author>,
     unreadable: Vec<Vec<u8>>,
     found: Scrubbed,
-    /// Set once the log is read: the documents that are left to check.
+    /// The documents that remain to be checked, set once the log has been read.
     documents: Option<Vec<Document>>,
 }
 
-/// How far one chain was followed.
+/// How far a scrub has followed one chain.
 #[derive(Debug, Default)]
 struct Walk {
-    /// The last place whose event is there, 0 for none.
+    /// Sequence number of the last event that is present in full, or 0.
     held: u64,
-    /// The last place that was met, 0 for none, and its id.
+    /// The last sequence number reached, or 0, and its event id.
     seq: u64,
     id: Option<EventId>,
-    /// Position of the entry that held it.
+    /// Log position of the entry in which `seq` was reached.
     position: u64,
-    /// Places that were not met yet, by the first of each stretch.
+    /// The ranges whose events have not been found so far, by first sequence number.
     absent: BTreeMap<u64, Absent>,
 }
 
-/// Places that are not there: lost, or left out by a record that tells of them.
+/// A range of events that a scrub did not find: either lost, or explicitly omitted by a gap or a partial group.
 #[derive(Debug)]
 struct Absent {
     fault: Fault,
@@ -87,33 +87,32 @@ struct Absent {
 }
 
 impl Replica {
-    /// The replica goes on with scrubbing all scopes, one after the other.
+    /// Runs one step of the background scrub, which cycles through all scopes, starting with suspect ones.
     ///
-    /// It reads about `bytes_max` bytes of log, or the rest of one scope. Returns what it found when a scope
-    /// is done. Scopes in which it could not read something come first.
+    /// Reads about `bytes_max` bytes of log, or the rest of the current scope. Returns a report whenever a scope is
+    /// finished.
     pub fn scrub(&mut self, bytes_max: usize) -> Result<Option<Scrubbed>, StoreError> {
         self.integrity.scrub(&mut self.documents, bytes_max)
     }
 
-    /// Scrubs one scope as a whole, at the cost of reading its log. `None` if nothing is held of it.
+    /// Scrubs a whole scope at once, reading its entire log. Returns `None` if the replica does not store the scope.
     pub fn scrub_scope(&mut self, scope: &Scope) -> Result<Option<Scrubbed>, StoreError> {
         self.integrity.scrub_scope(&mut self.documents, scope)
     }
 
-    /// What the last scrub of a scope found, if its vector has not changed since.
+    /// Returns the report of a scope's last scrub, if its version vector has not changed since.
     pub fn scrubbed(&self, scope: &Scope) -> Option<&Scrubbed> {
         self.held().catalog.scrubbed(scope)
     }
 
-    /// The replica begins to scrub a scope, and reads nothing yet. `None` if it holds nothing of the scope.
+    /// Starts scrubbing a scope, without reading anything yet. Returns `None` if the replica does not store the scope.
     pub fn begin_scrub(&self, scope: &Scope) -> Option<Scrub> {
         Scrub::begin(self.held(), scope)
     }
 
-    /// The replica goes on with the scrub of a scope. It reads about `bytes_max` bytes of log, or checks some
-    /// documents.
+    /// Advances a scrub by reading about `bytes_max` bytes of log or checking some documents.
     ///
-    /// Returns what it found once the scrub is done. Starts over if the replica wrote the log again meanwhile.
+    /// Returns the report once it is finished. Starts over if the scope's log has been rewritten meanwhile.
     pub fn scrub_part(
         &mut self,
         scrub: &mut Scrub,
@@ -124,7 +123,7 @@ impl Replica {
 }
 
 impl Integrity {
-    /// See [`Replica::scrub`].
+    /// Runs one step of the background scrub over all scopes: see [`Replica::scrub`].
     pub(in crate::replica) fn scrub(
         &mut self,
         documents: &mut Documents,
@@ -141,7 +140,7 @@ impl Integrity {
         Ok(found)
     }
 
-    /// See [`Replica::scrub_scope`].
+    /// Scrubs a whole scope at once: see [`Replica::scrub_scope`].
     pub(in crate::replica) fn scrub_scope(
         &mut self,
         documents: &mut Documents,
@@ -169,7 +168,7 @@ impl Integrity {
         Ok(Scrub::begin(&documents.held, scope))
     }
 
-    /// See [`Replica::scrub_part`].
+    /// Advances the scrub of one scope by one step: see [`Replica::scrub_part`].
     fn scrub_part(
         &mut self,
         documents: &mut Documents,
@@ -179,7 +178,7 @@ impl Integrity {
         if !scrub.is_current(&documents.held.catalog) {
             match Scrub::begin(&documents.held, &scrub.scope) {
                 Some(restarted) => *scrub = restarted,
-                // The scope was left.
+                // The scope has been evicted.
                 None => return Ok(Some(scrub.found.clone())),
             }
         }
@@ -202,7 +201,7 @@ impl Integrity {
             match scrub.follow(documents.held.fleet, entry) {
                 Ok(record) => scrub.stale_entries.extend(documents.held.stale_entries(entry, &record)?),
                 Err(flaw) => {
-                    tracing::error!(scope = %scrub.scope, position = entry.last, %flaw, "an entry of the log does not count");
+                    tracing::error!(scope = %scrub.scope, position = entry.last, %flaw, "ignoring an invalid entry of the log");
                 }
             }
         }
@@ -220,14 +219,14 @@ impl Integrity {
         counts.runs_dropped += found.runs_dropped;
         counts.documents_mended += found.documents_mended;
         documents.held.catalog.note_scrubbed(&found);
-        // What stands beyond a fork may be among what was lost.
+        // The lost events may include some of a pinned branch.
         documents.named.look_at_forks(&documents.held, true, |scope, _| *scope == found.scope);
         found
     }
 }
 
 impl Scrub {
-    /// The replica begins to scrub a scope, and reads nothing yet. `None` if it holds nothing of the scope.
+    /// Starts scrubbing a scope, without reading anything yet. Returns `None` if the replica does not store the scope.
     pub(in crate::replica) fn begin(held: &Held, scope: &Scope) -> Option<Self> {
         let state = held.catalog.scope(scope)?;
         let found = Scrubbed {
@@ -260,9 +259,9 @@ impl Scrub {
         })
     }
 
-    /// The replica notes what the log lacks. Returns the documents to check.
+    /// Records the events that the log lacks, and returns the documents to check next.
     ///
-    /// These are none while something is missing, because the replica could not execute them again.
+    /// Returns none while events are missing, because the documents could not be rebuilt.
     fn conclude_log(&mut self, documents: &mut Documents) -> Result<Vec<Document>, StoreError> {
         self.found.runs_dropped = documents.held.log.drop_unreadable(&self.unreadable)?;
         let faults = self.conclude();
@@ -270,7 +269,7 @@ impl Scrub {
         documents.held.missing.note_faults(&documents.held.catalog, &self.scope, faults);
         documents.restore_closings(&self.scope, &self.vector, &self.closings);
         if self.found.unlisted > 0 {
-            tracing::error!(scope = %self.scope, "the replica reads the log of a scope again, because the record of the scope is older");
+            tracing::error!(scope = %self.scope, "replaying the log of a scope, because the record of the scope is stale");
             documents.replay_log(&self.scope)?;
         }
         if self.scope.is_entries() && is_whole {
@@ -281,10 +280,10 @@ impl Scrub {
         Ok(listed.filter_map(|(kind, name)| document_in(&self.scope, *kind, name).ok()).collect())
     }
 
-    /// The replica executes the listed documents again whose records are wrong. Returns how many.
+    /// Rebuilds those of the given documents whose stored records are wrong, and returns their number.
     ///
-    /// Such a record does not say what memory or the scope's record say. Or it lacks an event that the scrub met, and
-    /// that the replica could not execute while something else was missing.
+    /// A record is wrong if it disagrees with memory or the catalog, or lacks an event in the log that could not be
+    /// applied while others were missing.
     fn mend_documents(&self, documents: &mut Documents, listed: Vec<Document>) -> Result<u64, StoreError> {
         let mut mended = 0;
         let mut news = None;
@@ -298,7 +297,7 @@ impl Scrub {
                 Err(error) => return Err(error),
             };
             let held = documents.held.catalog.state(&document);
-            // What memory holds and no record does yet is as good.
+            // For a dirty document, the state in memory is authoritative.
             let executed = if documents.held.catalog.is_dirty(&document) {
                 held.map(|held| &**held)
             } else {
@@ -311,8 +310,8 @@ impl Scrub {
             if is_whole {
                 continue;
             }
-            tracing::error!(%document, "the replica executes a document again, because its record is lost or stale");
-            // Watches saw the document without an event, and have to hear of the change.
+            tracing::error!(%document, "rebuilding a document, because its record is lost or stale");
+            // If watches saw the document without an event, they must see the change at a new position.
             let position = match (executed.is_some(), news) {
                 (false, _) => version,
                 (true, Some(position)) => position,
@@ -326,13 +325,12 @@ impl Scrub {
         Ok(mended)
     }
 
-    /// The replica has not written the log of the scope again since the scrub began.
+    /// Returns whether the scope still exists and its log has not been rewritten since the scrub began.
     pub(super) fn is_current(&self, catalog: &Catalog) -> bool {
         catalog.scope(&self.scope).is_some_and(|state| state.rewrites == self.rewrites)
     }
 
-    /// Follows an entry's chain on to it. An entry that is not sound, or not the next of its chain,
-    /// counts as if it were not there.
+    /// Verifies a log entry and advances its chain. An entry that is invalid or does not link is treated as missing.
     pub(in crate::replica) fn follow(
         &mut self,
         fleet: crate::ids::FleetId,
@@ -342,8 +340,8 @@ impl Scrub {
         if let Record::Closing(closing) = &record {
             self.closings.insert(closing.chain().author);
         }
-        // What stands beyond a fork is held for what was built on it, if it is, and by no means all of it; and what
-        // is closed until the log is written again.
+        // Skip records that need not be complete: events after a fork are stored only if others depend on them, and
+        // fenced ones only until the log is rewritten.
         let part = self.vector.head(&record.chain()).and_then(|head| head.fork_place());
         let is_aside = self.vector.is_closed(&record.chain()) || record.chain().is_closing();
         let is_fork = matches!(record, Record::Fork(_));
@@ -381,7 +379,7 @@ impl Scrub {
         let walk = self.walks.entry(chain).or_default();
         let is_next = seq == walk.seq + 1;
         match item {
-            // One that is met again, or that another copy of its group left out.
+            // Skip a duplicate, unless an earlier copy of its group omitted this event.
             Item::Event(_) if !is_next && !walk.find(seq) => return,
             Item::Event(event) => {
                 self.found.events += 1;
@@ -403,13 +401,14 @@ impl Scrub {
         }
     }
 
-    /// The last place of each chain that was met, and its id.
+    /// Iterates over the last sequence number and id that were reached in each chain.
     pub(in crate::replica) fn ends(&self) -> impl Iterator<Item = (ChainId, u64, Option<EventId>)> {
         self.walks.iter().map(|(chain, walk)| (*chain, walk.seq, walk.id))
     }
 
-    /// Compares the ends of the chains with the vector. What is left out by a record is a fault only
-    /// beyond what checkpoints cover of the chain.
+    /// Compares the ends of the chains with the version vector, and returns the missing ranges.
+    ///
+    /// Events that a record omits count as missing only beyond what checkpoints compact or a trim drops.
     pub(in crate::replica) fn conclude(&mut self) -> Vec<Fault> {
         let mut faults = vec![];
         for (chain, head) in self.vector.iter().filter(|(chain, _)| !chain.is_closing()) {
@@ -441,7 +440,7 @@ impl Scrub {
 }
 
 impl Walk {
-    /// Notes that the places from the next one to `to_seq`, whose id is `last`, are not there.
+    /// Records that the events from the next one up to `to_seq`, whose id is `last`, are absent.
     fn miss(&mut self, chain: ChainId, to_seq: u64, last: Option<EventId>, is_told: bool) {
         match self.absent.last_entry() {
             Some(mut absent) if absent.get().fault.to_seq == self.seq && absent.get().is_told == is_told => {
@@ -455,7 +454,7 @@ impl Walk {
         (self.seq, self.id) = (to_seq, last);
     }
 
-    /// Whether a place was thought absent that is there after all.
+    /// Removes `seq` from the absent ranges. Returns whether it had been considered absent.
     fn find(&mut self, seq: u64) -> bool {
         let before = self.absent.range(..=seq).next_back();
         let Some(from_seq) = before.filter(|(_, absent)| absent.fault.to_seq >= seq).map(|(from, _)| *from)

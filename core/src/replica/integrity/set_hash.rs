@@ -1,16 +1,16 @@
-//! The held-set hash: what a replica really has of a scope, in 32 bytes.
+//! The set hash: a 32-byte summary of the events that a replica can actually read back for a scope.
 //!
-//! A vector says which events a replica took; the held-set hash says which of them its store still
-//! gives back. It is LtHash (Bellare and Micciancio, 1997; Lewi et al., 2019): each id is expanded to
-//! 1,024 lanes of 16 bits, and lanes are added. So it does not depend on the order in which events are
-//! met, and nobody can find two sets with one hash, which plain 256-bit sums do not promise. Costs about
-//! 2 µs an event. Why it is read from the store and never kept up to date: decision 0013.
+//! A version vector says which events a replica accepted, and the set hash which of them its store still returns. It is
+//! LtHash (Bellare and Micciancio, 1997; Lewi et al., 2019): each id is expanded to 1,024 lanes of 16 bits, which are
+//! added lane by lane. It is therefore independent of event order and, unlike a plain 256-bit sum, collision-resistant.
+//! Costs about 2 µs per event. It is always recomputed from the store, never maintained incrementally: see decision
+//! 0013.
 
 use crate::ids::{Digest, EventId};
 
 const LANES: usize = 1_024;
 
-/// A sum over a set of event ids. Adding one twice is not adding it once.
+/// An LtHash over a multiset of event ids: adding an id twice differs from adding it once.
 #[derive(Clone)]
 pub(crate) struct HeldHash {
     lanes: Box<[u16; LANES]>,
@@ -40,7 +40,7 @@ impl HeldHash {
         }
     }
 
-    /// The hash in short; zero for the empty set.
+    /// Compresses the hash to 32 bytes. The empty set gives zero.
     pub(crate) fn digest(&self) -> Digest {
         if self.lanes.iter().all(|lane| *lane == 0) {
             return Digest::default();

@@ -1,4 +1,4 @@
-//! The replica decides here what it takes of what peers send, and what it asks them for.
+//! Signature checks for received groups, and the version vector with which the replica requests events from peers.
 
 use crate::event::ChainId;
 use crate::event::record::BadSignature;
@@ -11,39 +11,40 @@ use crate::replica::merge::Admission;
 use crate::store::StoreError;
 
 impl Replica {
-    /// The vector with which the replica asks a peer for what it misses.
+    /// Returns the version vector to send to a peer in order to request a scope's events.
     ///
-    /// It is the durable one with two exceptions. A chain with missing places ends before the first of them.
-    /// A chain that parts, or may, is left out. So the peer shows all that it holds of the chain.
+    /// It is the durable vector with two exceptions. A chain with missing events ends before the first of them. A chain
+    /// that is suspected of forking, or whose branches are needed, is omitted, so that the peer sends all of it.
     pub fn asking(&self, scope: &Scope) -> Vector {
         self.admission.asking(&self.documents, scope)
     }
 
-    /// The replica compares its vector with a peer's. True if a chain has another event at the same place there.
+    /// Compares a peer's version vector with the local one, and returns whether a chain seems to have forked.
     ///
-    /// The replica then has to ask the peer for the scope again.
+    /// That is the case if both have different events at one sequence number. The scope must then be requested again.
     pub fn parts_from(&mut self, scope: &Scope, peer: &Vector) -> Result<bool, StoreError> {
         self.admission.parts_from(&mut self.documents, scope, peer)
     }
 }
 
 impl Admission {
-    /// The replica shares with others which signatures are good.
+    /// Sets the cache of verified signatures that is shared with other replicas.
     pub(in crate::replica) fn share_checked(&mut self, checked: CheckedSignatures) {
         self.checked = Some(checked);
     }
 
-    /// The replica checks the signature of a group, unless another has found it good.
+    /// Verifies a group's signature, unless the shared cache already has it.
     pub(in crate::replica) fn verify(&self, group: &Group) -> Result<(), BadSignature> {
         self.checked.as_ref().map_or_else(|| group.verify(), |checked| checked.verify(group))
     }
 
-    /// The replica compares a group with its own branch place by place, because a peer seems to hold another.
+    /// Returns whether a group's chain is suspected of forking, so that it must be compared with the local branch event
+    /// by event.
     pub(super) fn is_suspect(&self, group: &Group) -> bool {
         self.suspects.is_suspect(group.scope(), &group.chain())
     }
 
-    /// The vector with which the replica asks a peer for what it misses.
+    /// Returns the version vector with which to request a scope's events from a peer: see [`Replica::asking`].
     pub(in crate::replica) fn asking(&self, documents: &Documents, scope: &Scope) -> Vector {
         let needs_branches = documents.named.is_searched(scope) || self.strays.are_needed(scope);
         let is_left_out = |(chain, head): &(ChainId, Head)| {

@@ -1,6 +1,7 @@
-//! Peers tell the replica of closings. It takes one once it loses nothing by that.
+//! Merges epoch fences from peers, applying each once no local data would be lost by it.
 //!
-//! A copy of a node may have closed boots of the node. The node then writes again what it would lose by that.
+//! A clone of this node may have fenced the node's own writer epochs. The node then rewrites the values that it would
+//! lose.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +21,15 @@ use crate::replica::write::draft::Draft;
 use crate::replica::write::{ChangeRequest, Write, WriteError};
 use crate::store::StoreError;
 
-/// Peers offer a closing this often until the replica takes it without what its author claims to have held.
+/// Number of times that a fence must be received before it is applied without the events that its author claims to
+/// store.
 ///
-/// An author may sign such a claim though no peer sends the events. It then loses what its own site says for
-/// a while, and holds up no other.
+/// An author can sign such a claim although no peer has the events. That temporarily loses data of its own site, but
+/// blocks no other.
 const OFFERS_MAX: u32 = 4;
 
 impl Admission {
-    /// A peer sent a closing. The replica keeps it if its author could write in the scope.
+    /// Verifies a received epoch fence and buffers it, if its author was ever allowed to write in the scope.
     pub(super) fn merge_closing(
         &mut self,
         documents: &mut Documents,
@@ -57,9 +59,10 @@ impl Admission {
         Ok(())
     }
 
-    /// The replica takes closings in scopes that changed, unless they have to wait.
+    /// Applies the pending fences that are new or whose scope changed, unless they must keep waiting.
     ///
-    /// It asks again for a new one that has to wait, because what that waits for comes behind it.
+    /// A new fence that must wait is requested again, because the events that it waits for come after it in the peer's
+    /// log.
     pub(super) fn take_closings(
         &mut self,
         documents: &mut Documents,
@@ -97,18 +100,18 @@ impl Admission {
         Ok(uncovered.iter().all(|(_, state)| state.incarnation() == 0))
     }
 
-    /// The replica takes a closing into its log, and drops what the closed boots said.
+    /// Appends an epoch fence to the log, and drops the events of the writer epochs that it fences.
     pub(in crate::replica) fn take_closing(
         &mut self,
         documents: &mut Documents,
         closing: &Closing,
         bytes: &Arc<[u8]>,
     ) -> Result<(), StoreError> {
-        // Its events have consecutive positions.
+        // Close the open group first, because its events need consecutive positions.
         documents.held.close_group();
         let scope = closing.scope().clone();
         let author = closing.chain().author;
-        // Only the first boot of a key can be closed.
+        // Only the first writer epoch registered for a key can be fenced.
         let own = documents.held.signer.authors().position(|own| own == author);
         let late = match own {
             Some(_) => {
@@ -128,13 +131,13 @@ impl Admission {
     }
 }
 
-/// The node writes again what it wrote in boots that a copy of it closed, while it was cut off from the copy.
+/// Rewrites the values that this node wrote, while partitioned from a clone, in epochs that the clone has fenced.
 fn write_late(documents: &mut Documents, author: usize, late: Vec<Late>) -> Result<(), StoreError> {
     let mut incarnations: BTreeMap<Document, u32> = BTreeMap::new();
     for Late { document, incarnation, origin, operations } in late {
-        tracing::warn!(%document, "a copy of this node closed the boot that wrote this; it is written again");
+        tracing::warn!(%document, "a copy of this node fenced the writer epoch that wrote this document; it is written again");
         let state = documents.load(&document)?.unwrap_or_default();
-        // The node creates a document again that it had created again in a closed boot.
+        // A document that was recreated in a fenced epoch is recreated again.
         let next = state.incarnation() + 1;
         let incarnation = *incarnations.entry(document.clone()).or_insert(incarnation.clamp(1, next));
         let nothing = ChangeRequest::Acknowledge(vec![]);
@@ -144,7 +147,7 @@ fn write_late(documents: &mut Documents, author: usize, late: Vec<Late>) -> Resu
             Ok(events) => drop(documents.append(author, &events)?),
             Err(WriteError::Store(error)) => return Err(error),
             Err(error) => {
-                tracing::error!(document = %write.document, %error, "it cannot be written again")
+                tracing::error!(document = %write.document, %error, "cannot rewrite the values of a fenced writer epoch")
             }
         }
     }
@@ -152,16 +155,17 @@ fn write_late(documents: &mut Documents, author: usize, late: Vec<Late>) -> Resu
     Ok(())
 }
 
-/// One event of a closed boot set these values, and no later event has superseded them.
+/// The still winning values that one event of a fenced writer epoch set, which must be written again.
 struct Late {
     document: Document,
-    /// The event belonged to this one.
+    /// The document incarnation that the event belonged to.
     incarnation: u32,
     origin: Origin,
     operations: Vec<Operation>,
 }
 
-/// Documents lose these values if an author closes its boots from before a time. Sorted by document and event.
+/// Returns the values that documents lose if an author fences its epochs before `before_ms`, sorted by document and
+/// stamp.
 fn late_values(uncovered: &[Uncovered], author: &Author, before_ms: u64) -> Vec<Late> {
     let mut late = vec![];
     for (document, state) in uncovered {

@@ -1,4 +1,4 @@
-//! The replica checks events while it merges them.
+//! Validates the dependencies, Lamport times and incarnations of events during a merge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use crate::replica::held::Held;
 use crate::replica::merge::{RefusalReason, Want};
 use crate::store::StoreError;
 
-/// One call knows this of documents.
+/// What one merge call knows about the documents that it touches.
 ///
-/// The replica checks events against these facts, and keeps them up to date as it takes events. An event may build on
-/// one that is neither a head nor referred to any more. Then the call knows the Lamport time of every event.
+/// Events are validated against it, and it is updated as they are accepted. If an event depends on one that is neither
+/// a head nor referenced by the state, the Lamport times of all the document's events are loaded.
 pub(in crate::replica) struct Known {
-    /// Documents that are yet to come in this call, by scope.
+    /// Documents with events in this call whose histories have not been scanned yet, by scope.
     to_come: BTreeMap<Scope, BTreeSet<Document>>,
     facts: BTreeMap<Document, Facts>,
     lamports: BTreeMap<Document, BTreeMap<EventId, u64>>,
-    /// Events found good in this call, which may not be in the log yet.
+    /// Lamport times of the events validated in this call, which may not be in the log yet.
     recent: BTreeMap<Document, BTreeMap<EventId, u64>>,
-    /// What was noted of the group that is being checked: its events, and the facts before each.
+    /// Undo log for the group being validated: its events, each with the document's previous frontier.
     noted: Vec<(Document, EventId, Option<Facts>)>,
-    /// Whether the call has left out a record because something before it is missing.
+    /// Whether this call has skipped a record because of a missing prerequisite.
     pub(super) has_wants: bool,
 }
 
@@ -38,10 +38,10 @@ pub(in crate::replica) struct Facts {
 }
 
 impl Known {
-    /// Nothing yet; `events` are those that will be asked about.
+    /// Creates an empty context for validating `events`.
     pub(in crate::replica) fn of<'e>(events: impl Iterator<Item = &'e Arc<Event>>) -> Self {
         let mut to_come: BTreeMap<Scope, BTreeSet<Document>> = BTreeMap::new();
-        // Entries have an index in place of shared scans.
+        // Entries have a position index and need no log scans.
         for event in events.filter(|event| event.header().document.kind() != Kind::Entry) {
             let document = &event.header().document;
             to_come.entry(document.scope()).or_default().insert(document.clone());
@@ -52,7 +52,7 @@ impl Known {
         Self { to_come, facts, lamports, recent, noted: vec![], has_wants: false }
     }
 
-    /// The replica dropped a scope. The call forgets its documents.
+    /// Discards what is known about the documents of a scope that was dropped.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) {
         self.facts.retain(|document, _| document.scope() != *scope);
         self.lamports.retain(|document, _| document.scope() != *scope);
@@ -63,7 +63,7 @@ impl Known {
         if !self.facts.contains_key(document) {
             let state = match held.load_executed(document) {
                 Ok(state) => state.unwrap_or_default(),
-                // Nothing can be checked against it until it is mended.
+                // Nothing can be validated against the document until it is repaired.
                 Err(StoreError::Damaged { .. }) => Arc::default(),
                 Err(error) => return Err(error),
             };
@@ -77,13 +77,12 @@ impl Known {
         Ok(&self.facts[document])
     }
 
-    /// The Lamport times of events of a document, `None` for those that are not here.
+    /// Returns the Lamport times of a document's events by id, with `None` for those that are not stored.
     ///
-    /// Costs nothing if all are of this call, or the document's values refer to them. Otherwise it costs a scan of the
-    /// scope's log, which serves many of the documents that are yet to come.
+    /// This is cheap if all are from this call or referenced by the document's state. Otherwise it scans the scope's
+    /// log, which also serves many of the call's other documents.
     ///
-    /// A checkpoint's values refer to events that it covers, and peers may not know these. So `checkpointed` asks the
-    /// log.
+    /// A checkpoint's values refer to compacted events that peers may not have, so `checkpointed` forces the scan.
     pub(in crate::replica) fn lamports(
         &mut self,
         document: &Document,
@@ -114,11 +113,11 @@ impl Known {
     ) -> Result<Option<Vec<Option<u64>>>, StoreError> {
         let state = match held.load_executed(document) {
             Ok(state) => state.unwrap_or_default(),
-            // What cannot be read is for the log to tell.
+            // If the record is unreadable, fall back to the log.
             Err(StoreError::Damaged { .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
-        // As of a checkpoint without effect beyond a fork, until the replica executes the document again.
+        // The state may reflect a checkpoint that a fork invalidated, until the document is replayed.
         if state.is_covering() {
             return Ok(None);
         }
@@ -168,7 +167,7 @@ impl Known {
         Ok(())
     }
 
-    /// The replica can take an event. Later events may build on it.
+    /// Records a validated event, so that later events of this call can depend on it.
     pub(in crate::replica) fn add(&mut self, event: &Event, held: &Held) {
         let header = event.header();
         let before = self.facts.get(&header.document).cloned();
@@ -193,9 +192,9 @@ impl Known {
         }
     }
 
-    /// The replica took all of a group, or nothing of it.
+    /// Ends the validation of a group, rolling back its events unless it was accepted.
     ///
-    /// If it took nothing, the call forgets the group's events. What builds on them has to wait too.
+    /// Events that depend on a rolled-back group then have to wait too.
     pub(in crate::replica) fn conclude(&mut self, taken: bool) {
         while let Some((document, id, before)) = self.noted.pop()
             && !taken
@@ -214,23 +213,22 @@ impl Known {
         self.noted.clear();
     }
 
-    /// The replica can take an event if its author could write it and its dependencies are here.
-    ///
-    /// Its Lamport time and incarnation have to follow from these.
+    /// Validates an event: its author must be authorised and its dependencies present, and its Lamport time and
+    /// incarnation consistent with them.
     pub(super) fn check(&mut self, held: &Held, event: &Event) -> Result<Check, StoreError> {
         let header = event.header();
         let document = &header.document;
         if !held.authority.could_write(&header.chain.author, document) {
             return Ok(Check::Refuse(RefusalReason::NotAllowed));
         }
-        // What a checkpoint covers may be gone; then its Lamport time is the author's word, within
-        // bounds, and the document is the author's own.
+        // Compacted dependencies may be gone. The author's Lamport time is then trusted within bounds, which affects
+        // only its own site's document.
         let checkpoint = document.is_site_written().then(|| Checkpoint::in_event(event)).flatten();
         if let Some(want) = checkpoint.as_ref().and_then(|checkpoint| uncovered(held, header, checkpoint)) {
             return Ok(Check::Want(want));
         }
-        // Each begins with an event of its own. What the state shows tells less: others may show other incarnations
-        // of the same events, as they know otherwise who could write them.
+        // Each incarnation starts with an event of its own. The state's incarnation is no valid bound, because replicas
+        // that know different revocations can derive different ones.
         if u64::from(header.incarnation) > header.lamport {
             return Ok(Check::Refuse(RefusalReason::Incarnation));
         }
@@ -243,7 +241,7 @@ impl Known {
             });
         }
         let checkpointed = facts.checkpointed || checkpoint.is_some();
-        // The same holds for what was built on a boot that is closed.
+        // The Lamport time is likewise trusted for events that may depend on a fenced writer epoch.
         let is_free = checkpoint.is_some() || held.catalog.past(document) == Past::Closed;
         let next_lamport = if is_free { LAMPORT_MAX } else { facts.next_lamport };
         let lamports = self.lamports(document, &header.dependencies, checkpointed, held)?;
@@ -258,11 +256,12 @@ impl Known {
         let is_next = header.lamport == lamport + 1;
         Ok(match absent {
             None if is_next => Check::Ok,
-            // A trim may have dropped it. That is less likely than a loss if the sender has to repeat something.
+            // A trim may have dropped the dependency. But if this call already skipped a record, it more likely has yet
+            // to arrive.
             Some(want) if held.past(document) == Past::Trimmed && header.lamport > lamport => {
                 if self.has_wants { Check::Want(want) } else { Check::Ok }
             }
-            // It may be covered, unless the event is later than that could explain.
+            // The dependency may be compacted, unless the event's Lamport time is too high for that.
             Some(_) if checkpointed && header.lamport > lamport && header.lamport <= next_lamport => {
                 Check::Ok
             }
@@ -272,10 +271,10 @@ impl Known {
     }
 }
 
-/// The replica has to hold this before it takes a checkpoint that covers it, at least as a gap.
+/// Returns what must arrive, at least as a gap, before a checkpoint that compacts it can be accepted.
 ///
-/// An honest author has seen everything that its checkpoint covers, and so has each peer that sends the checkpoint.
-/// A checkpoint covers only authors who could write the document. So what operators write about a site stays.
+/// An honest author has seen everything that its checkpoint compacts, and so has each peer that sends it. A checkpoint
+/// may list only authors that could write the document, so it cannot prune what operators wrote about a site.
 fn uncovered(held: &Held, header: &Header, checkpoint: &Checkpoint) -> Option<Want> {
     let scope = header.document.scope();
     let state = held.catalog.scope(&scope);
@@ -293,7 +292,7 @@ fn uncovered(held: &Held, header: &Header, checkpoint: &Checkpoint) -> Option<Wa
     })
 }
 
-/// Whether the replica can take an event.
+/// The result of validating a received event: accept, wait for a prerequisite, or reject.
 pub(super) enum Check {
     Ok,
     Want(Want),

@@ -1,4 +1,4 @@
-//! The replica takes records of decommissioned sites, and drops what they end.
+//! Applies site tombstones: drops the scope of a decommissioned site, and reports changes that are lost with it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,47 +18,47 @@ use crate::replica::merge::context::Known;
 use crate::replica::merge::{Admission, MergeError, Merged, ProtocolViolation, Want};
 use crate::store::{Batch, Order, Store, StoreError, keys, scan_around};
 
-/// Most changes that are named of one site; the others are counted.
+/// Maximum number of lost changes listed per site. Further ones are only counted.
 const UNKNOWN_NAMED_MAX: usize = 64;
-/// Version of the encoding of a mark.
+/// Version of the stored encoding of a decommission marker.
 const MARK_VERSION: u8 = 1;
 
-/// People changed this of a site, unknown to the node that decommissioned the site.
+/// User changes that were dropped with a decommissioned site, and that the decommissioning node had not seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unknown {
     /// When the site was decommissioned, by the clock of the author, in milliseconds since 1970.
     pub time_ms: u64,
-    /// How many changes of people.
+    /// Total number of such changes.
     pub count: u64,
-    /// The newest of them.
+    /// The newest of these changes, at most 64.
     pub changes: Vec<UnknownChange>,
 }
 
-/// One change of a person to what belonged to a decommissioned site.
+/// One user change to a decommissioned site that the decommissioning node had not seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnknownChange {
-    /// What was changed, as `Kind/namespace/name`.
+    /// The changed document, as `Kind/namespace/name`.
     pub document: String,
-    /// The event.
+    /// The id of the change's event.
     pub id: EventId,
-    /// On whose behalf.
+    /// The user or service account that made the change.
     pub by: String,
-    /// Why.
+    /// The reason that the user gave.
     pub reason: String,
-    /// When, by the author's clock.
+    /// Time of the change by its author's clock, in milliseconds since 1970.
     pub time_ms: u64,
 }
 
-/// The replica keeps this while it drops a site's scope. It stays if something unknown went with the site.
+/// The stored marker that makes dropping a site's scope crash-safe. It is kept afterwards if changes were discarded.
 #[derive(Default, Serialize, Deserialize)]
 struct Mark {
-    /// The record, until it is taken.
+    /// The encoded tombstone record, or empty once that is durable in the log.
     record: Vec<u8>,
     unknown: Option<Unknown>,
 }
 
 impl Admission {
-    /// The replica goes on with what it began before it was closed. True if the next commit has to conclude that.
+    /// Resumes the decommissionings that a shutdown interrupted. Returns whether the next commit must finish any.
     pub(in crate::replica) fn resume_decommissions(
         &mut self,
         documents: &mut Documents,
@@ -81,10 +81,10 @@ impl Admission {
         Ok(is_any)
     }
 
-    /// A record belongs to the present era of its scope.
+    /// Returns whether a record belongs to its scope's current era and should be merged.
     ///
-    /// What the replica dropped stays so. A later era begins with the record of a decommissioning. The replica makes
-    /// room for it.
+    /// Records of earlier eras are discarded. A tombstone that starts a later era first drops the scope's current
+    /// content.
     pub(super) fn is_of_era(
         &mut self,
         documents: &mut Documents,
@@ -106,7 +106,7 @@ impl Admission {
         let Some((event, record)) =
             event.and_then(|event| Some((event, documents.held.authority.decommission(event)?)))
         else {
-            // The peer that has this record has the one with which the era begins.
+            // A peer that has this record also has the tombstone that starts its era.
             let scope = scope.clone();
             let to_seq = group.first_seq();
             merged.wanted.push(Want::Chain { scope, chain, from_seq: 1, to_seq });
@@ -120,7 +120,7 @@ impl Admission {
         Ok(true)
     }
 
-    /// The replica drops all that it holds of a site's scope, under a mark that holds the record.
+    /// Drops a site's whole scope, after storing a marker with the tombstone for crash recovery.
     fn drop_site(
         &mut self,
         documents: &mut Documents,
@@ -130,7 +130,7 @@ impl Admission {
     ) -> Result<(), StoreError> {
         let header = event.header();
         let scope = header.document.scope();
-        tracing::warn!(%scope, by = header.by, reason = header.reason, "a site was decommissioned: what is held of it is dropped");
+        tracing::warn!(%scope, by = header.by, reason = header.reason, "a site was decommissioned; dropping its stored data");
         documents.rebuild_documents()?;
         if !documents.held.log.staged().is_empty() {
             documents.held.commit_log_early()?;
@@ -141,13 +141,14 @@ impl Admission {
         for change in unknown.iter().flat_map(|unknown| &unknown.changes) {
             tracing::error!(
                 document = change.document, by = change.by, reason = change.reason, event = %change.id,
-                "a change went with a decommissioned site and was not known where the site was decommissioned"
+                "a change was dropped with a decommissioned site; it was unknown where the site was \
+                 decommissioned"
             );
         }
         let mark = encode_record(MARK_VERSION, &Mark { record: bytes.to_vec(), unknown })?;
         let mut batch = Batch::default();
         batch.put(keys::DECOMMISSIONED.key(&scope), mark);
-        // The store keeps batches in order: what is dropped next is not gone before the mark is there.
+        // The store applies batches in order, so nothing is dropped before the marker is stored.
         documents.held.log.store_mut().apply(batch)?;
         let Some(state) = documents.held.catalog.scope(&scope) else { return Ok(()) };
         let before = Durable { vector: state.durable.clone(), digest: state.digest };
@@ -156,7 +157,7 @@ impl Admission {
         let gone: Vec<Document> = listed.map(|(document, _)| document).collect();
         self.forget(documents, &scope)?;
         documents.held.catalog.told_closings_mut().forget(&scope);
-        // The next commit tells what it replaces.
+        // The next commit reports the durable state that it replaces.
         documents.held.catalog.begin_era(&scope, before, rewrites);
         let first = documents.held.log.assign(gone.len() as u64);
         for (document, position) in gone.into_iter().zip(first..) {
@@ -166,7 +167,8 @@ impl Admission {
         Ok(())
     }
 
-    /// The replica removes the marks of dropped scopes, now that the records are durable members.
+    /// Clears the markers of dropped scopes once their tombstones are durable, keeping only the lists of discarded
+    /// changes.
     pub(in crate::replica) fn conclude_decommissions(
         &mut self,
         documents: &mut Documents,
@@ -190,7 +192,7 @@ impl Admission {
     }
 }
 
-/// People changed this of a site, unknown to the node that decommissioned it. Costs the scope's log.
+/// Finds the user changes in a site's scope that its tombstone does not include. Scans the scope's log.
 fn unknown_to(
     held: &Held,
     scope: &Scope,
@@ -209,7 +211,7 @@ fn unknown_to(
                 changes.extend(group.events().filter(is_unknown).cloned());
             }
             Ok(Record::Gap(_) | Record::Fork(_) | Record::Closing(_)) => {}
-            Err(error) => tracing::error!(%scope, %error, "what a record held goes without being named"),
+            Err(error) => tracing::error!(%scope, %error, "dropping an undecodable record of a decommissioned site without reporting its changes"),
         }
         ControlFlow::Continue(())
     })?;
@@ -224,7 +226,7 @@ fn unknown_to(
     Ok((unknown.count > 0).then_some(unknown))
 }
 
-/// What the replica began, or still has to tell. It leaves out a mark that it cannot read, as peers have the record.
+/// Reads all decommission markers. An unreadable one is skipped, since peers have the tombstone.
 fn marks(store: &dyn Store) -> Result<Vec<(Scope, Mark)>, StoreError> {
     let mut marks = vec![];
     let _last = scan_around(store, keys::DECOMMISSIONED.all(), Order::Ascending, &mut |key, value| {
@@ -236,7 +238,7 @@ fn marks(store: &dyn Store) -> Result<Vec<(Scope, Mark)>, StoreError> {
     Ok(marks)
 }
 
-/// People changed this of decommissioned sites, unknown to the nodes that decommissioned them.
+/// Returns, for each decommissioned site, the user changes that the decommissioning node had not seen.
 pub(in crate::replica) fn unknown_changes(store: &dyn Store) -> Result<Vec<(Scope, Unknown)>, StoreError> {
     Ok(marks(store)?.into_iter().filter_map(|(scope, mark)| Some((scope, mark.unknown?))).collect())
 }

@@ -1,13 +1,13 @@
-//! Forks: the replica finds where the chain of an author parts.
+//! Fork detection: finds the sequence number at which an author's chain diverges.
 //!
-//! Two replicas that met different branches of a chain have the same places and different ids, or a next event that
-//! does not link. Such a chain is *suspect*. [`Replica::asking`](crate::replica::Replica::asking) leaves it out, so
-//! that a peer shows all that it holds of it. The first place that differs from the own log is the fork. The fork is
-//! then a record of the log like any other. Everywhere, what stands at its place or behind is void.
+//! Two replicas that received different branches of a chain have different ids at one sequence number, or a next event
+//! that does not link. Such a chain is *suspect*. [`Replica::asking`](crate::replica::Replica::asking) omits it, so
+//! that a peer sends all of it. The first event that differs from the local log is the fork. Its proof becomes an
+//! ordinary log record, and every replica invalidates the chain from there on.
 //!
-//! The replica does not ask for what stands there, and takes it only if a member was built on it before the fork was
-//! known. It asks the peers that send such a member in the same way. [`super::strays`] keeps what passes by. So a
-//! forger can make a replica hold what honest nodes have built on, and a bounded number of strays.
+//! Events after a fork are not requested, and are stored only if an accepted event came to depend on them before the
+//! fork was known. They are then requested from the peer that sent that event, and [`super::strays`] buffers them. An
+//! attacker can thus make a replica store only what honest nodes depend on, plus a bounded buffer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,43 +22,44 @@ use crate::replica::documents::Documents;
 use crate::replica::merge::{Admission, MergeError, Merged, ProtocolViolation, RefusalReason, Want, refusal};
 use crate::store::StoreError;
 
-/// The replica suspects at most this many chains. Beyond that it forgets the one that it has suspected for longest.
+/// Maximum number of chains suspected of forking. Beyond that, the oldest suspect is dropped.
 const SUSPECTS_MAX: usize = 8;
-/// Most chains that one vector makes suspect; each costs a look at the log.
+/// Maximum number of chains that one peer vector can make suspect, since each costs a log scan.
 const SUSPECTED_AT_ONCE: usize = 4;
-/// Most groups of a suspect chain that part before what they show, until no more is asked for.
+/// Maximum number of unlinked groups of a suspect chain that fail to prove a fork, after which it is no longer
+/// requested.
 const UNPROVEN_MAX: u32 = 8;
-/// The replica trusts a chain again that peers have shown this often as it is here, and this many places more.
+/// A chain stops being suspect once peers have confirmed its length this many times over, plus `AGREED_EVENTS` events.
 ///
-/// So a peer that lies about a head does not make others send a chain again and again.
+/// A peer that lies about a head thus cannot make others resend a chain indefinitely.
 const AGREED_TIMES: u64 = 2;
 const AGREED_PLACES: u64 = 64;
 
-/// A fork that was found or told of.
+/// A fork that was detected locally or proven by a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForkFound {
-    /// The scope.
+    /// The scope of the forked chain.
     pub scope: Scope,
-    /// Author and boot.
+    /// Author and writer epoch of the forked chain.
     pub chain: ChainId,
-    /// The first place with two events.
+    /// The first sequence number with two different events.
     pub place: u64,
 }
 
-/// A peer seems to have met another branch of this chain.
+/// A chain of which a peer seems to have a different branch.
 #[derive(Debug)]
 struct Suspect {
     scope: Scope,
     chain: ChainId,
-    /// The own ids by place, up to the fork that is known, and to which place.
+    /// The local event ids by sequence number, and the sequence number up to which they were loaded.
     own: BTreeMap<u64, EventId>,
     own_to: u64,
     unproven: u32,
-    /// How many places peers have shown as they are here.
+    /// Number of events that peers have sent with the same id as the local ones.
     agreed: u64,
 }
 
-/// The replica suspects that these chains part.
+/// The chains that are suspected of forking, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Suspects(VecDeque<Suspect>);
 
@@ -72,7 +73,7 @@ impl Suspects {
         self.0.iter().find(same).is_some_and(|suspect| suspect.unproven < UNPROVEN_MAX)
     }
 
-    /// The replica suspects a chain. At the limit it forgets the chain that it has suspected for longest.
+    /// Adds a suspect chain, dropping the oldest one at the limit.
     fn add(&mut self, suspect: Suspect) {
         if self.0.len() == SUSPECTS_MAX {
             self.0.pop_front();
@@ -80,14 +81,15 @@ impl Suspects {
         self.0.push_back(suspect);
     }
 
-    /// The replica suspects a chain no more.
+    /// Removes a chain from the suspects.
     fn trust(&mut self, scope: &Scope, chain: &ChainId) {
         self.0.retain(|suspect| suspect.chain != *chain || suspect.scope != *scope);
     }
 }
 
 impl Admission {
-    /// The replica compares its vector with a peer's. True if a chain has another event at the same place there.
+    /// Compares a peer's version vector with the local one. Returns whether a chain seems to have forked, and marks it
+    /// as suspect.
     pub(in crate::replica) fn parts_from(
         &mut self,
         documents: &mut Documents,
@@ -106,7 +108,7 @@ impl Admission {
         Ok(parts)
     }
 
-    /// A peer sent the proof of a fork.
+    /// Verifies a fork proof from a peer, and accepts it once the chain's events before the fork are stored.
     pub(super) fn merge_fork(
         &mut self,
         documents: &mut Documents,
@@ -132,7 +134,7 @@ impl Admission {
             merged.wanted.push(want(held + 1));
             return Ok(());
         }
-        // The peer that knows this fork may have parted from here at an earlier place.
+        // The peer's branch may diverge from the local one even earlier.
         let own = documents.held.own_ids(&scope, &chain, before)?;
         if own.get(&before).is_some_and(|own| Some(*own) != fork.previous()) {
             self.suspect(documents, &scope, &chain)?;
@@ -155,7 +157,7 @@ impl Admission {
         let place = fork.place();
         tracing::error!(
             %scope, author = %chain.author, boot = %chain.boot, place,
-            "a key signed two events for one place: what it signed from there on counts nowhere"
+            "a key signed two events with the same sequence number; its chain is invalidated from there on"
         );
         let head = fork.head();
         let entry = documents.stage(&scope, 1, Record::Fork(Box::new(fork)).encode().into());
@@ -191,9 +193,9 @@ impl Admission {
         Ok(())
     }
 
-    /// The replica compares a group with its own branch. True if they agree, and it can take the group like any other.
+    /// Compares a group with the local branch of its chain, and records a fork if they differ.
     ///
-    /// The signature of the group has to be good.
+    /// Returns true if they agree, so that the group can be merged normally. Its signature must already be verified.
     pub(super) fn compare_branches(
         &mut self,
         documents: &mut Documents,
@@ -225,7 +227,7 @@ impl Admission {
                     true => {
                         merged.wanted.push(Want::Chain { scope, chain, from_seq: 1, to_seq: first_seq - 1 })
                     }
-                    // What it takes to prove it is gone, here or there.
+                    // The events needed to prove the fork are gone, here or at the peer.
                     false => merged.refused.push(refusal(group, first_seq - 1, RefusalReason::Fork)),
                 }
                 return Ok(false);

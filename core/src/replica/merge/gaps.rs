@@ -1,4 +1,4 @@
-//! Peers tell the replica of gaps, and it takes those that a record proves.
+//! Merges gaps from peers, accepting those that another record proves.
 
 use crate::document::checkpoint::Checkpoint;
 use crate::event::record::Record;
@@ -11,10 +11,10 @@ use crate::replica::documents::Documents;
 use crate::replica::merge::{Admission, MergeError, Merged, ProtocolViolation, Want};
 
 impl Admission {
-    /// A peer told of a gap.
+    /// Handles a gap received from a peer.
     ///
-    /// The replica remembers it only in the scope of a site, and of an author who could write there. Checkpoints cover
-    /// nothing else, and a peer could make up any number of scopes.
+    /// It is buffered only in a site's scope and for an author that could write there, because checkpoints compact
+    /// nothing else, and a peer could otherwise invent any number of scopes.
     pub(super) fn merge_gap(
         &mut self,
         documents: &mut Documents,
@@ -38,15 +38,15 @@ impl Admission {
         Ok(())
     }
 
-    /// Skips a chain of entries to the horizon of its trim, because a peer has dropped events of it.
+    /// Advances a chain of entries to its trim horizon, because a peer has dropped events of it.
     ///
-    /// The signed statement names the last event, so nothing that the gap itself says has to be trusted.
+    /// The signed trim statement identifies the last event, so nothing in the gap itself has to be trusted.
     fn merge_trimmed_gap(&mut self, documents: &mut Documents, gap: &Gap, merged: &mut Merged) {
         let (scope, chain) = (gap.scope.clone(), gap.chain);
         let held = &documents.held;
         let Some(last) = held.trims.horizon(&scope).head(&chain).filter(|last| gap.last.seq <= last.seq)
         else {
-            // The authority's statement is in the fleet's scope, as an enrolment would be.
+            // The trim statement is in the fleet scope, so request it like an enrolment.
             return merged.wanted.push(Want::Enrolment { scope, author: held.fleet.into() });
         };
         let head = held.catalog.head(&scope, &chain);
@@ -54,14 +54,14 @@ impl Admission {
         self.take_gap(documents, &Gap { chain, scope, first_seq, previous, last });
     }
 
-    /// The replica takes a gap that an earlier checkpoint proves. Another gap waits for the record that proves it.
+    /// Accepts a gap if a known checkpoint proves it, and otherwise buffers it until a record does.
     pub(super) fn meet_gap(&mut self, documents: &mut Documents, gap: Gap) {
         if let Some(gap) = documents.held.catalog.tell_gap(gap) {
             self.take_gap(documents, &gap);
         }
     }
 
-    /// The replica takes a gap into its log, in place of the events that it stands for.
+    /// Appends a gap to the log in place of its pruned events, and advances the chain's head.
     pub(in crate::replica) fn take_gap(&mut self, documents: &mut Documents, gap: &Gap) {
         let places = gap.last.seq - gap.first_seq + 1;
         let entry = documents.stage(&gap.scope, places, Record::Gap(gap.clone()).encode().into());
@@ -70,9 +70,9 @@ impl Admission {
         self.aside.waiting.meet_place(&gap.scope, gap.chain, gap.last.seq);
     }
 
-    /// The replica takes the gaps that the checkpoints of a group prove, before it takes the group.
+    /// Accepts the buffered gaps that a group's checkpoints prove, before the group itself.
     ///
-    /// So this log, too, tells of the gaps before the checkpoints.
+    /// The gaps thus precede the checkpoints in this log too.
     pub(super) fn take_covered_gaps(&mut self, documents: &mut Documents, group: &Group, held: u64) {
         let checkpoints = group.events().filter(|event| event.header().author_seq > held);
         for (chain, seq) in checkpoints
@@ -86,7 +86,7 @@ impl Admission {
         }
     }
 
-    /// The replica takes the gap that leads up to a fork, if peers told of one. Returns the chain's head then.
+    /// Accepts the buffered gap that leads up to a fork, if there is one. Returns the chain's resulting head.
     pub(super) fn take_gap_before(
         &mut self,
         documents: &mut Documents,

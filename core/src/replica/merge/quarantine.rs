@@ -1,18 +1,18 @@
-//! The replica sets aside what builds on events that its store lost and no peer has given back.
+//! Quarantines log entries that may depend on lost events, until peers restore those.
 //!
-//! The log is a causal order, so that a peer can serve a newcomer from it in one pass. An entry has no place there if
-//! events are missing that it builds on. Where a record of the tail is lost, the next start sets aside all that follows
-//! it. The replica then learns every scope again from its log. The vectors say less than before, so peers send what is
-//! missing as they send anything else.
+//! The log must be in causal order, so that it can be sent to a new peer in one pass, and so it cannot contain an entry
+//! whose dependencies are missing. If a shared log record is lost, the next start quarantines everything after it and
+//! rebuilds every scope from its log. The version vectors are then lower than before, so peers resend the lost events
+//! through normal replication.
 //!
-//! The replica merges what it set aside like records of a peer: at once, and again when something comes that they wait
-//! for. [`dependencies`] tells which records these are.
+//! Quarantined records are merged like a peer's: at once, and again whenever a prerequisite arrives, which
+//! [`dependencies`] tracks.
 //!
-//! The replica also sets aside what a scope's log holds behind events that no peer has: see [`Replica::give_up`]. It
-//! does the same behind a run that it cannot read, if it learns its scopes again for another reason.
+//! The replica also quarantines a scope's entries after events that no peer has (see [`Replica::give_up`]), and after
+//! an unreadable segment if it rebuilds its scopes for another reason.
 //!
-//! Keys: `xa` while the replica learns its scopes again; others in [`crate::log`]. `xl <scope>` has the vector that the
-//! scope's record told before. It stays until the replica holds all of that again, or forgets the scope.
+//! Store keys: `xa` marks a rebuild of all scopes in progress. `xl <scope>` holds the scope's previous version vector,
+//! until the replica has all those events again or evicts the scope. See [`crate::log`] for the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -32,20 +32,20 @@ use crate::replica::merge::quarantine::dependencies::Waiting;
 use crate::replica::merge::{Admission, MergeError};
 use crate::store::{BATCH_KEYS_MAX, Batch, Order, Store, StoreError, keys, scan_around};
 
-/// Consecutive places of a chain that this store held, as far as it knows, and lost.
+/// A range of a chain's events that this store is known to have had, and has lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lost {
-    /// The scope.
+    /// The scope of the lost events.
     pub scope: Scope,
-    /// The chain.
+    /// The chain of the lost events.
     pub chain: ChainId,
-    /// The first place.
+    /// Sequence number of the first lost event.
     pub from_seq: u64,
-    /// The last place that is known of.
+    /// Sequence number of the last event that is known to be lost.
     pub to_seq: u64,
 }
 
-/// The replica sets aside what cannot stay in its log.
+/// Before the log is opened, quarantines the entries that follow lost or abandoned records.
 pub(in crate::replica) fn prepare(
     store: &mut dyn Store,
     position: u64,
@@ -58,15 +58,15 @@ pub(in crate::replica) fn prepare(
         if !record.is_readable {
             damage.note(&record.key, "a record of the unsettled end of the log");
         } else if record.is_behind_gap {
-            damage.note(&record.key, "what stood at the unsettled end of the log before this record");
+            damage.note(&record.key, "the unflushed part of the log before this record");
         }
     }
     let in_tail = tail.iter().flat_map(|record| record.scopes.iter().cloned()).collect();
     let first = tail.iter().position(|record| !record.is_readable || record.is_behind_gap);
     if first.is_some() || !given_up.is_empty() || are_scopes_made_anew(store)? {
-        // A vector that is made from the log does not tell of a run that it lost, nor that the rest builds on that.
+        // A version vector rebuilt from the log would hide a lost segment, and that later entries depend on it.
         for run in lost_runs(store)? {
-            damage.note(&run.key, "a run of the log");
+            damage.note(&run.key, "a segment of the log");
             let after = given_up.entry(run.scope).or_insert(run.after);
             *after = run.after.min(*after);
         }
@@ -100,7 +100,7 @@ pub(in crate::replica) fn prepare(
     Ok(Prepared { is_anew: true, position, in_tail })
 }
 
-/// Whether the record of a scope is damaged, or an older version wrote it.
+/// Returns whether any scope record is damaged or was written by an older release, so that scopes will be rebuilt.
 fn are_scopes_made_anew(store: &dyn Store) -> Result<bool, StoreError> {
     let mut found = false;
     let _last = scan_around(store, keys::SCOPE.all(), Order::Ascending, &mut |key, value| {
@@ -111,11 +111,11 @@ fn are_scopes_made_anew(store: &dyn Store) -> Result<bool, StoreError> {
     Ok(found)
 }
 
-/// The replica keeps the vectors that scopes' records tell. The records are about to say less.
+/// Saves the version vectors of all scope records, before a rebuild lowers them, so that losses can be reported.
 fn keep_told(store: &mut dyn Store) -> Result<(), StoreError> {
     let mut told = read_told(store)?;
     let _last = scan_around(store, keys::SCOPE.all(), Order::Ascending, &mut |key, value| {
-        // What cannot be read tells nothing.
+        // An unreadable record has no vector to save.
         if let Some(Ok((scope, state))) = value.map(|value| read_scope(key, value)) {
             told.entry(scope).or_default().join(&state.vector);
         }
@@ -134,7 +134,7 @@ fn keep_told(store: &mut dyn Store) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The records of scopes told this before the replica learnt its scopes again. A damaged record tells nothing.
+/// Reads the version vectors that scopes had before they were rebuilt. Damaged records are skipped.
 fn read_told(store: &dyn Store) -> Result<BTreeMap<Scope, Vector>, StoreError> {
     let mut told = BTreeMap::new();
     let _last = scan_around(store, keys::HELD_BEFORE.all(), Order::Ascending, &mut |key, value| {
@@ -146,12 +146,12 @@ fn read_told(store: &dyn Store) -> Result<BTreeMap<Scope, Vector>, StoreError> {
     Ok(told)
 }
 
-/// Scopes whose log is to be set aside behind a position.
+/// Reads the markers of scopes whose log must be quarantined after a position.
 fn given_up(store: &dyn Store) -> Result<BTreeMap<Scope, u64>, StoreError> {
     let mut marks = BTreeMap::new();
     let _last = scan_around(store, keys::QUARANTINE.all(), Order::Ascending, &mut |key, value| {
         let scope = keys::QUARANTINE.scope(key);
-        // All of it is set aside where it cannot be told from where on.
+        // If the position is unreadable, the whole log is quarantined.
         let after = value.and_then(|value| value.try_into().ok()).map_or(0, u64::from_be_bytes);
         marks.extend(scope.map(|scope| (scope, after)));
         ControlFlow::Continue(())
@@ -173,22 +173,22 @@ fn change_marks(
 }
 
 impl Replica {
-    /// What this store held and lost, and no peer gave back yet.
+    /// Returns the events that this store has lost and no peer has restored yet.
     ///
-    /// The replica knows of it from what its records told before, and from what it set aside.
+    /// They are inferred from the previous version vectors and from the quarantined records.
     pub fn lost(&self) -> Vec<Lost> {
         self.admission.aside.lost(&self.held().catalog)
     }
 
-    /// How many events are set aside by scope.
+    /// Returns the number of quarantined events in each scope.
     pub fn set_aside(&self) -> BTreeMap<Scope, u64> {
         self.admission.aside.events(&self.held().catalog)
     }
 
-    /// The operator gives up what is missing of a scope, because no peer has it.
+    /// Abandons a scope's missing events on an operator's request, because no peer has them.
     ///
-    /// The next start sets aside all that the scope's log holds behind that. No peer can use it either. The mark is
-    /// durable when this returns. The replica then takes no more writes until it is opened again. Does nothing if
+    /// The next start quarantines everything after them in the scope's log, which no peer could accept either. The
+    /// marker is durable when this returns, and the replica rejects writes until it is reopened. Does nothing if
     /// nothing is missing.
     pub fn give_up(&mut self, scope: &Scope) -> Result<(), StoreError> {
         self.check_writable()?;
@@ -214,7 +214,8 @@ impl Replica {
 }
 
 impl Admission {
-    /// Ends what [`prepare`] began, and merges what is set aside. Returns the keys of records that it cannot read.
+    /// Finishes the recovery that [`quarantine_after_losses`] began, and merges the quarantined records. Returns the
+    /// keys of unreadable ones.
     pub(in crate::replica) fn conclude_aside(
         &mut self,
         documents: &mut Documents,
@@ -249,7 +250,7 @@ impl Admission {
         Ok(unreadable)
     }
 
-    /// The replica forgets what records told of scopes that it holds whole again, or has forgotten.
+    /// Deletes the previous version vectors of scopes that are complete again or have been evicted.
     fn forget_told(&mut self, documents: &mut Documents) -> Result<(), StoreError> {
         let lost: BTreeSet<Scope> =
             self.aside.lost(&documents.held.catalog).into_iter().map(|lost| lost.scope).collect();
@@ -264,10 +265,9 @@ impl Admission {
         Ok(())
     }
 
-    /// The replica merges the records that it set aside and for which something has come. It makes durable what it
-    /// takes.
+    /// Merges the quarantined records whose prerequisites have arrived, and makes the accepted ones durable.
     ///
-    /// Other records may wait for what comes in this way.
+    /// Those may in turn unblock other quarantined records.
     pub(in crate::replica) fn merge_aside(&mut self, documents: &mut Documents) -> Result<(), StoreError> {
         documents.held.catalog.take_closed().iter().for_each(|scope| self.aside.waiting.meet_closing(scope));
         self.aside.waiting.meet_authors(|author| documents.held.authority.is_enrolled(author));
@@ -308,14 +308,14 @@ impl Admission {
         match self.merge_one(documents, bytes) {
             Ok(merged) => self.aside.waiting.wait(position, merged.wanted),
             Err(MergeError::Violation(error)) => {
-                tracing::error!(%error, "what was set aside is no record");
+                tracing::error!(%error, "a quarantined record is invalid");
             }
             Err(MergeError::Store(error)) => return Err(error),
         }
         Ok(())
     }
 
-    /// An entry waits for nothing any more: the replica holds it, or dropped it with its site.
+    /// Returns whether a quarantined entry is no longer needed: it is back in the log, or its site was decommissioned.
     fn is_taken(&self, documents: &Documents, scope: &Scope, entry: &Entry) -> bool {
         let state = documents.held.catalog.scope(scope);
         state.is_some_and(|state| state.vector.covers(&entry.chain, entry.last_seq))
@@ -323,7 +323,7 @@ impl Admission {
     }
 }
 
-/// The replica keeps here what it set aside, and what its records told before it read them from the log.
+/// The quarantined records, and the version vectors that scopes had before they were rebuilt.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Aside {
     pub(in crate::replica) waiting: Waiting,
@@ -331,9 +331,9 @@ pub(in crate::replica) struct Aside {
 }
 
 impl Aside {
-    /// The replica forgets what it set aside of a scope, and what records told of it.
+    /// Deletes a scope's quarantined entries and forgets its previous version vector.
     ///
-    /// Costs all that is set aside, if anything is of that scope.
+    /// If the scope has such entries, this reads all quarantined records.
     pub(in crate::replica) fn forget(
         &mut self,
         store: &mut dyn Store,
@@ -355,7 +355,7 @@ impl Aside {
         Ok(())
     }
 
-    /// What the store held and lost, and no peer gave back yet.
+    /// Computes the ranges of events that the store has lost and no peer has restored yet.
     fn lost(&self, catalog: &Catalog) -> Vec<Lost> {
         let told = self.told.iter().flat_map(|(scope, vector)| {
             let chains = vector.iter().filter(|(chain, _)| !chain.is_closing());
@@ -382,7 +382,7 @@ impl Aside {
         lost.collect()
     }
 
-    /// How many events are set aside by scope.
+    /// Counts the events that are still quarantined in each scope.
     fn events(&self, catalog: &Catalog) -> BTreeMap<Scope, u64> {
         let mut events = BTreeMap::new();
         for (scope, chain, first_seq, last_seq) in self.waiting.all_places() {

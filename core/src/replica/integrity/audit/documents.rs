@@ -1,8 +1,8 @@
-//! The second half of an examination: documents, executed anew from their events.
+//! The second phase of a verification: replays documents from their events and compares the result with their stored
+//! state.
 //!
-//! The log of the scope is read once for each part of the documents, so that no more of it is in memory than
-//! [`BATCH_BYTES_MAX`], a single document's history aside. A document that is written to meanwhile is taken again
-//! later.
+//! The scope's log is read once per batch of documents, so that at most [`BATCH_BYTES_MAX`] of it is in memory, unless
+//! a single history is larger. A document that is written to meanwhile is retried later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,23 +21,23 @@ use crate::replica::integrity::audit::Examination;
 use crate::replica::integrity::audit::finding::{Finding, FindingKind};
 use crate::store::StoreError;
 
-/// Most bytes of events whose documents are executed together.
+/// Maximum total size in bytes of the histories in one batch of documents.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Most documents that are executed together.
+/// Maximum number of documents in one batch.
 const BATCH_DOCUMENTS_MAX: usize = 64;
-/// How often a document is taken again because it was written to meanwhile.
+/// Maximum number of retries for a document that is written to during its verification.
 const TRIES_MAX: u32 = 3;
 
-/// Some documents of the scope, on their way.
+/// A batch of documents whose histories are being read, replayed and compared.
 #[derive(Debug)]
 pub(super) struct Batch {
     histories: BTreeMap<(Kind, String), History>,
-    /// What the histories come to, once the log is read.
+    /// The replay results, once the log has been read.
     executed: Option<BTreeMap<(Kind, String), Executed>>,
     after: u64,
     until: u64,
     is_read: bool,
-    /// Of the authority, when it began: what has effect may have changed since.
+    /// The authority version when the batch began. If it has changed, so may the effects of events.
     authority_version: u64,
 }
 
@@ -49,14 +49,14 @@ struct History {
 
 #[derive(Debug)]
 struct Executed {
-    /// `None` if the events do not make a document.
+    /// The rebuilt state, or `None` if the rebuild failed.
     state: Option<DocumentState>,
-    /// Events that do not follow from those before.
+    /// Findings for events that are inconsistent with their dependencies.
     wrong: Vec<Finding>,
 }
 
 impl Examination {
-    /// The next part of the documents, if any is left.
+    /// Starts the next batch of documents, or returns `Done` if none is left.
     pub(super) fn next_batch(&mut self, documents: &Documents) -> Phase {
         let mut histories = BTreeMap::new();
         let mut bytes = 0;
@@ -84,7 +84,7 @@ impl Examination {
         }))
     }
 
-    /// Reads on for a batch, or compares what it came to with what is kept.
+    /// Reads more of the log for a batch or, once it has been replayed, compares the results with the stored states.
     pub(super) fn read_batch(
         &mut self,
         documents: &Documents,
@@ -105,7 +105,7 @@ impl Examination {
             if documents.held.catalog.is_closed(&self.found.scope, &entry.chain) {
                 continue;
             }
-            // What is no record was found before.
+            // Undecodable entries were already reported in the first phase.
             let Ok(Record::Group(group)) = Record::decode(documents.held.fleet, &entry.bytes) else {
                 continue;
             };
@@ -122,7 +122,7 @@ impl Examination {
         Ok(Phase::Documents(batch))
     }
 
-    /// Compares entries with their events at once, because the index spares the scan of the log.
+    /// Compares entries with their events in one step, since their position index avoids a log scan.
     fn compare_entries(&mut self, documents: &Documents, batch: &Batch) -> Result<Phase, StoreError> {
         for key in batch.histories.keys() {
             self.tries.remove(key);
@@ -171,10 +171,9 @@ impl Examination {
     }
 }
 
-/// Whether memory, the lists and the document's record all say what `state` says.
+/// Returns whether a document's cached state, catalog entry and stored record all agree with `state`.
 ///
-/// The record need not if it is older. None of them need while the document waits for the replica to
-/// execute it again.
+/// A stale record is ignored, and so is a document that awaits replay.
 fn is_kept(documents: &Documents, document: &Document, state: &DocumentState) -> Result<bool, StoreError> {
     let Some(entry) = documents.held.catalog.entry(document) else { return Ok(false) };
     if documents.is_outdated(document) {
@@ -182,14 +181,14 @@ fn is_kept(documents: &Documents, document: &Document, state: &DocumentState) ->
     }
     let in_memory = documents.held.catalog.state(document);
     let stored = match documents.held.stored(document) {
-        // The replica will write its newer state from memory over the record.
+        // A dirty document's record is about to be overwritten from memory.
         Ok(stored) => stored
             .filter(|(version, _)| *version >= entry.version && !documents.held.catalog.is_dirty(document)),
-        // A scrub mends the record.
+        // A scrub repairs the record.
         Err(StoreError::Damaged { .. }) => None,
         Err(error) => return Err(error),
     };
-    // The replica lists a document as it was if its record is lost or outdated, until it executes the document again.
+    // If the record is lost or stale, the catalog keeps its old entry until the document is rebuilt.
     let is_listed =
         (in_memory.is_none() && stored.is_none()) || *entry == DocumentEntry::of(state, entry.version);
     Ok(is_listed
@@ -198,7 +197,7 @@ fn is_kept(documents: &Documents, document: &Document, state: &DocumentState) ->
 }
 
 impl Batch {
-    /// Executes the documents once their histories are read.
+    /// Replays the documents once their histories have been read.
     pub(in crate::replica) fn execute(&mut self) {
         if self.is_read && self.executed.is_none() {
             let histories = std::mem::take(&mut self.histories);
@@ -216,9 +215,10 @@ impl Executed {
     }
 }
 
-/// The events whose causes are not here, or whose Lamport time or incarnation does not follow from them. Where a
-/// checkpoint or a closing took events away, what is left is a bound. In which order they stand does not matter: a
-/// repair may have left some twice.
+/// Reports the events whose dependencies are missing, or whose Lamport time or incarnation is inconsistent with them.
+///
+/// Where a checkpoint or epoch fence has pruned events, only a lower bound is checked. The order of events is ignored,
+/// because a repair may have left duplicates.
 fn wrong_causes(past: Past, history: &[HistoryEntry]) -> Vec<Finding> {
     let is_checkpoint = |entry: &HistoryEntry| {
         entry.event.header().extensions.contains_key(&EXTENSION_CHECKPOINT) && entry.effect.covers()

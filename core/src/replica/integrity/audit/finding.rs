@@ -1,4 +1,4 @@
-//! What an examination found.
+//! The inconsistencies that a verification reports.
 
 use std::fmt;
 
@@ -6,52 +6,52 @@ use crate::event::{ChainId, Event};
 use crate::log::Entry;
 use crate::name::Document;
 
-/// Something that is not as it would be if nobody had touched it.
+/// An inconsistency that a verification found, which indicates tampering or corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// What is wrong.
     pub kind: FindingKind,
-    /// The chain, where one is concerned. Its author is who the record claims to be of, not who tampered.
+    /// The affected chain, if any. Its author is the record's claimed author, not whoever tampered with it.
     pub chain: Option<ChainId>,
-    /// First and last place in the chain.
+    /// First and last affected sequence number in the chain.
     pub seqs: Option<(u64, u64)>,
-    /// Position in this replica's log, where there is one.
+    /// The affected position in this replica's log, if any.
     pub position: Option<u64>,
-    /// The document, where one is concerned.
+    /// The affected document, if any.
     pub document: Option<Document>,
 }
 
-/// What is wrong with something held.
+/// The kind of inconsistency that a verification found in the stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FindingKind {
-    /// A run of the log cannot be read.
+    /// A segment of the log cannot be read.
     Unreadable,
-    /// An entry of the log is no record.
+    /// A log entry cannot be decoded as a record.
     Malformed,
-    /// The bytes are not what the author signed.
+    /// A record's signature does not match its content.
     Signature,
-    /// A record does not follow what stands before it in its chain.
+    /// A record does not link to the previous event of its chain.
     Unlinked,
-    /// A record is of another scope, or at a position that is not its own.
+    /// A record belongs to another scope, or its log positions are invalid.
     Misplaced,
-    /// Places of a chain are neither held nor covered by a checkpoint.
+    /// Events of a chain are neither stored nor compacted into a checkpoint.
     Missing,
-    /// A chain ends otherwise than the vector says.
+    /// A chain's last event in the log disagrees with the version vector.
     Unlisted,
-    /// Nobody who could has enrolled the author so that it could write this; the first such event of a chain.
+    /// An event's author was never enrolled with permission to write it. Reported once per chain.
     Stranger,
-    /// What an event says of a key is not known.
+    /// An event makes an enrolment or revocation that the replica has not recorded.
     KeysUntold,
-    /// Something is known of a key that no event says.
+    /// The replica has recorded an enrolment or revocation that no event makes.
     KeysInvented,
-    /// Causes, Lamport time or incarnation of an event do not follow from the events before.
+    /// An event's dependencies, Lamport time or incarnation are inconsistent with earlier events.
     Causes,
-    /// What is kept of a document is not what its events come to.
+    /// A document's stored state differs from a replay of its events.
     Document,
 }
 
 impl FindingKind {
-    /// Its name, for programs.
+    /// Returns the stable, machine-readable name of this kind of finding.
     pub fn name(self) -> &'static str {
         match self {
             Self::Unreadable => "Unreadable",
@@ -74,17 +74,17 @@ impl fmt::Display for FindingKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unreadable => "a part of the log cannot be read",
-            Self::Malformed => "an entry of the log is no record",
+            Self::Malformed => "an entry of the log cannot be decoded",
             Self::Signature => "these bytes are not what their author signed",
-            Self::Unlinked => "this does not follow what stands before it in its chain",
-            Self::Misplaced => "this is of another scope, or stands where it does not belong",
-            Self::Missing => "events are missing, and no checkpoint stands for them",
-            Self::Unlisted => "the chain ends otherwise than the node's vector says",
-            Self::Stranger => "nobody who could has enrolled this author so that it could write this",
-            Self::KeysUntold => "the node does not know what this event says of a key",
-            Self::KeysInvented => "the node believes something of a key that no event says",
-            Self::Causes => "causes, Lamport time or incarnation do not follow from the events before",
-            Self::Document => "what the node shows of this document is not what its events come to",
+            Self::Unlinked => "this record does not link to the previous event of its chain",
+            Self::Misplaced => "this record is of another scope, or is at an invalid log position",
+            Self::Missing => "events are missing, and no checkpoint replaces them",
+            Self::Unlisted => "the chain's last event disagrees with the node's version vector",
+            Self::Stranger => "the author of this event was never enrolled with permission to write it",
+            Self::KeysUntold => "the node has not recorded the enrolment or revocation in this event",
+            Self::KeysInvented => "the node has recorded an enrolment or revocation that no event makes",
+            Self::Causes => "the event's dependencies, Lamport time or incarnation are inconsistent with earlier events",
+            Self::Document => "the stored state of this document differs from a replay of its events",
         })
     }
 }

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! Somebody with a hand on the disk: whatever is changed there, with checksums that are right, is named.
+//! Tampering tests: verification reports any change to the stored data, even one with valid checksums.
 
 use std::ops::ControlFlow;
 
@@ -21,7 +21,7 @@ fn profiles() -> Scope {
     "profiles/acme".parse().unwrap()
 }
 
-/// A hub's store with profiles that both hubs wrote, some of them concurrently, and nothing in memory.
+/// Returns a hub's store, fully written out, with profiles that two hubs wrote, some concurrently.
 fn disk() -> MemoryStore {
     let (mut a, mut b, _) = fleet();
     for round in 0..12 {
@@ -51,7 +51,7 @@ fn examined(node: &Replica, scope: &Scope, bytes_max: usize) -> Examined {
     }
 }
 
-/// Whatever honest replicas went through, nobody finds that somebody had a hand in it.
+/// Asserts that verification finds nothing in a replica that was not tampered with.
 pub(in crate::replica) fn untouched(node: &Replica) {
     for scope in node.scopes().filter(|scope| !node.is_faulty(scope)) {
         let found = examined(node, scope, SCRUB_STEP_BYTES);

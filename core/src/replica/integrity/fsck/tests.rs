@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! A store that is whole is said to be, whatever is wrong is named, and nothing is changed by looking.
+//! Tests that `fsck` passes an intact store, reports every defect, and changes nothing.
 
 mod bit_flips;
 mod power_loss;
@@ -65,7 +65,7 @@ fn every_record_that_rots_is_named() {
     }
 }
 
-/// What a store forgets leaves no error behind, and what it remembers wrongly passes its checksum.
+/// A lost record causes no read error, and a misplaced one passes its checksum.
 #[test]
 fn every_record_that_vanishes_or_is_another_s_is_noticed() {
     let disk = disk();
@@ -78,13 +78,13 @@ fn every_record_that_vanishes_or_is_another_s_is_noticed() {
         store.apply(batch).unwrap();
         store.flush().unwrap();
         let findings = looked_at(store).findings;
-        // A document's record is made of its events, and nothing tells of the last commit but itself.
+        // A document's record can be rebuilt from its events, and nothing else refers to the last commit.
         let is_told = key[0] != b'd' && key != last_tail;
         assert!(!is_told || !findings.is_empty(), "{}", key.escape_ascii());
     }
     let one = document(Kind::Profile, "p0");
     let other = document(Kind::Profile, "p1");
-    // What is not settled is executed from the log whatever its record says.
+    // Unflushed events are replayed from the log regardless of the document's record.
     let mut node = testing::open(disk.fork(), HUB_A, 7);
     node.settle().unwrap();
     node.flush_store().unwrap();

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! Every record of a store rots, one at a time: the store opens, and peers give back what was lost.
+//! Corrupts each store record in turn, and checks that the store opens and peers restore what was lost.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ fn write(node: &mut Replica, round: u32) {
     node.commit().unwrap();
 }
 
-/// A disk with settled logs and an unsettled end, on which a scope was forgotten; and a peer with the same.
+/// Returns a store with segments, a non-empty shared log and an evicted scope, and a peer with the same events.
 fn disk() -> (MemoryStore, Replica<MemoryStore>) {
     let (mut a, mut b, _) = fleet();
     put(&mut a, Kind::App, "acme", "pos", json!({"spec": {"channels": {"stable": "1"}}}));
@@ -49,7 +49,7 @@ fn disk() -> (MemoryStore, Replica<MemoryStore>) {
     (a.store().fork(), b)
 }
 
-/// Scrubs everything, and gets back from a peer what is missing.
+/// Scrubs all scopes, and restores the missing events from a peer.
 fn heal(node: &mut Replica<FaultyStore>, peer: &Replica<MemoryStore>) {
     carry(peer, node);
     for scope in node.scopes().cloned().collect::<Vec<_>>() {
@@ -71,7 +71,7 @@ fn whatever_record_rots_the_store_opens_and_is_healed() {
         kinds.insert(char::from(key[0]));
         let mut node = open(store, HUB_A, 9);
         let named = node.damaged_records().contains(&key);
-        // Runs and documents are not read to open.
+        // Opening reads neither segments nor document records.
         assert_eq!(named, !matches!(key[0], b'r' | b'd'), "{}", key.escape_ascii());
         assert_eq!(node.tag() == tag, !matches!(key[0], b'm' | b'p'), "{}", key.escape_ascii());
         write(&mut node, 3_000);
@@ -112,7 +112,7 @@ fn unfinished_work_is_concluded_though_its_mark_rots() {
     }
 }
 
-/// Every record of a scope or a document gets another version, and contents that nobody can read.
+/// Returns a copy of the store whose scope and document records have another version and undecodable content.
 fn versioned(disk: &MemoryStore, version: u8) -> MemoryStore {
     let mut store = disk.fork();
     let mut batch = Batch::default();
@@ -141,7 +141,7 @@ fn records_of_an_older_version_are_rebuilt_and_are_no_damage() {
     );
 }
 
-/// What is concurrent is executed together, once all of it is read; the records say that it is executed.
+/// Concurrent events are applied together once all are read, before the records claim that they are applied.
 #[test]
 fn concurrent_values_are_rebuilt_with_the_rest() {
     let (mut a, mut b, _) = fleet();
@@ -199,7 +199,7 @@ fn records_of_a_newer_version_are_refused_with_both_versions() {
     );
 }
 
-/// The node that goes on after this would have memory and log apart.
+/// If the node continued after this, its memory and log would disagree.
 #[test]
 fn a_write_that_a_read_error_interrupts_is_not_committed_later() {
     let (disk, _) = disk();

@@ -1,8 +1,8 @@
-//! The replica puts something back into a log, and writes the log again in this order.
+//! Orders a scope's log when it is rewritten with recovered records.
 //!
-//! What it got back stands before the first entry that needs it. A peer gives only a gap where it has dropped what a
-//! checkpoint covers. Events of this log that stand before the checkpoint may build on that, and a newcomer could not
-//! take them. So the replica moves them behind the checkpoint, and with them what builds on them.
+//! A recovered record goes before the first entry that needs it. Where a peer has pruned compacted events, it sends
+//! only a gap. Events before the checkpoint in this log may depend on those, and a new peer could not accept them, so
+//! they are moved after the checkpoint, together with their dependents.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,20 +21,20 @@ use crate::replica::held::missing::Fault;
 use crate::replica::held::prune::is_covered;
 use crate::replica::held::record_check::sound;
 
-/// Puts records back into a log: each before the first entry that needs it.
+/// Merges recovered records into a log, each before the first entry that needs it.
 pub(in crate::replica) struct Arrangement {
     fleet: FleetId,
-    /// What was got back and has not been placed, in chain order.
+    /// The recovered records that have not been inserted yet, in chain order.
     chains: BTreeMap<ChainId, VecDeque<Record>>,
-    /// The chain of each event in it.
+    /// The chain of each recovered event that has not been inserted yet.
     events: BTreeMap<EventId, ChainId>,
-    /// Where entries may be damaged.
+    /// The missing ranges, in which existing entries may be damaged and must be verified.
     ranges: Vec<(ChainId, u64, u64)>,
     order: Order,
 }
 
 impl Arrangement {
-    /// Of what was got back for `faults` of a scope.
+    /// Creates a merger for the records recovered in a scope's missing ranges.
     pub(in crate::replica) fn new(fleet: FleetId, faults: &[Fault], state: &ScopeState) -> Self {
         let (mut chains, mut events): (BTreeMap<_, VecDeque<Record>>, _) = (BTreeMap::new(), BTreeMap::new());
         for record in faults.iter().flat_map(Fault::got) {
@@ -55,7 +55,7 @@ impl Arrangement {
         Self { fleet, chains, events, ranges, order }
     }
 
-    /// What stands in place of an entry; at the end, what was not needed by any.
+    /// Returns the records that replace an entry in the rewritten log or, for `None`, all that remain at the end.
     pub(in crate::replica) fn place(&mut self, entry: Option<Entry>) -> Placed {
         let Some(entry) = entry else {
             let chains: Vec<ChainId> = self.chains.keys().copied().collect();
@@ -78,7 +78,7 @@ impl Arrangement {
         self.order.take()
     }
 
-    /// Places what stands before a record: in its chain, and what its events depend on.
+    /// Emits the recovered records that must precede a record: its chain predecessors and its events' dependencies.
     fn place_needed(&mut self, record: &Record) {
         self.place_chain(record.chain(), record.first_seq() - 1);
         if let Record::Group(group) = record {
@@ -108,8 +108,10 @@ impl Arrangement {
         self.chains.get(&chain)?.front()
     }
 
-    /// Places the first record that is left of a chain, behind what it needs. What needs what is a
-    /// partial order, and a chain is placed from its front, so this goes no deeper than there are chains.
+    /// Emits a chain's first remaining recovered record, after its prerequisites.
+    ///
+    /// Dependencies are a partial order and chains are emitted from the front, so the recursion depth is at most the
+    /// number of chains.
     fn place_front(&mut self, chain: ChainId) {
         let Some(record) = self.chains.get_mut(&chain).and_then(VecDeque::pop_front) else { return };
         if let Record::Group(group) = &record {
@@ -124,22 +126,22 @@ impl Arrangement {
     }
 }
 
-/// Lets records through in an order in which a newcomer can take them.
+/// Delays records as necessary so that they come out in an order in which a new peer can accept them.
 #[derive(Default)]
 struct Order {
-    /// Of the scope: tells which boots are closed.
+    /// The scope's version vector, which tells which writer epochs are fenced.
     vector: Vector,
-    /// Where keys are enrolled in this scope.
+    /// Chain and sequence number of the events that enrol each key in this scope.
     enrolments: BTreeMap<Author, Vec<(ChainId, u64)>>,
     covered: Covered,
     placed: Placed,
-    /// The last place of each chain that was let through.
+    /// The last sequence number emitted of each chain.
     places: BTreeMap<ChainId, u64>,
     documents: BTreeMap<Document, Seen>,
     waiting: Vec<(Record, Arc<[u8]>, u64)>,
 }
 
-/// What was let through of a document.
+/// Summary of a document's events that have been emitted so far.
 #[derive(Default)]
 struct Seen {
     events: BTreeSet<EventId>,
@@ -148,7 +150,7 @@ struct Seen {
 }
 
 impl Order {
-    /// Adds a record, its encoding, and how many positions it takes.
+    /// Adds a record with its encoding and the number of log positions that it occupies.
     fn add(&mut self, record: Record, bytes: Arc<[u8]>, places: u64) {
         let mut is_waited_for = self.admit(record, bytes, places);
         while is_waited_for && !self.waiting.is_empty() {
@@ -156,14 +158,14 @@ impl Order {
         }
     }
 
-    /// Tries everything that waits once; whether others may have waited for what came through.
+    /// Retries every delayed record once. Returns whether any was emitted that may unblock others.
     fn try_waiting(&mut self) -> bool {
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         waiting.fold(false, |before, (record, bytes, places)| self.admit(record, bytes, places) || before)
     }
 
-    /// Lets a record through, or has it wait. What is covered and builds on what is gone goes too. Whether others may
-    /// have waited for it.
+    /// Emits or delays a record, dropping compacted events whose dependencies are gone. Returns whether it may unblock
+    /// others.
     fn admit(&mut self, mut record: Record, mut bytes: Arc<[u8]>, places: u64) -> bool {
         let is_chain_waiting = self.waiting.iter().any(|(waiting, ..)| waiting.chain() == record.chain());
         while let Record::Group(group) = &record
@@ -184,7 +186,7 @@ impl Order {
         std::mem::take(&mut self.placed)
     }
 
-    /// What is left, the waiting included.
+    /// Returns all remaining records, including those that are still delayed.
     fn end(&mut self) -> Placed {
         let mut before = usize::MAX;
         while self.waiting.len() < before {
@@ -196,7 +198,7 @@ impl Order {
         self.take()
     }
 
-    /// Whether others may have waited for it, because it holds a checkpoint or enrols a key.
+    /// Emits a record. Returns whether it may unblock others, because it contains a checkpoint or may enrol a key.
     fn let_through(&mut self, record: &Record, bytes: Arc<[u8]>, places: u64) -> bool {
         self.placed.push((bytes, places));
         let place = self.places.entry(record.chain()).or_default();

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! Damage to the store: it is found exactly, peers give back what was lost, and nothing else changes.
+//! Tests that scrubs locate store damage exactly, peers restore the lost events, and nothing else changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -20,7 +20,7 @@ use crate::testing::{carry, open, put};
 const HUB_A: u16 = 1;
 const EDGE: u16 = 3;
 
-/// Two hubs that hold the same profiles, written by both, in several runs; `a` is settled.
+/// Returns two hubs with the same profiles, written by both and spanning several segments. The first is flushed.
 fn alike(rounds: u32) -> (Replica<MemoryStore>, Replica<MemoryStore>) {
     let (mut a, mut b, _) = fleet();
     for round in 0..rounds {
@@ -69,8 +69,7 @@ fn overwrite(node: &mut Replica, key: &[u8], value: Vec<u8>) {
     node.documents.held.log.store_mut().apply(batch).unwrap();
 }
 
-/// What a peer sends that is asked with the vector of missing places, and asked again, as sessions do, if
-/// something that came along needs what was missing.
+/// Transfers what `to` is missing from a peer, repeating the request as a session does if dependencies were missing.
 pub(in crate::replica) fn give_back(from: &Replica, to: &mut Replica, scope: &Scope) {
     for _ in 0..3 {
         let after = from.start_for(scope, &to.asking(scope)).unwrap();
@@ -90,7 +89,7 @@ fn scrubbed(node: &mut Replica, scope: &Scope) -> Scrubbed {
     node.scrub_scope(scope).unwrap().unwrap()
 }
 
-/// Whether a newcomer that is sent the log as it stands ends with the same.
+/// Asserts that an empty replica that receives this log converges to the same state.
 fn serves_all(node: &Replica) {
     let mut newcomer = open(MemoryStore::new(), 9, 99);
     let merged = carry(node, &mut newcomer);
@@ -146,7 +145,7 @@ fn a_lost_run_is_found_exactly_and_a_peer_gives_it_back() {
 fn a_damaged_run_stops_no_peer_and_is_replaced() {
     let (mut a, b) = alike(12);
     let keys = runs(&a, &profiles());
-    // Not what this code writes, and one that decodes, with a flipped bit in an event.
+    // One segment is undecodable, and another decodes but has a flipped bit in an event.
     overwrite(&mut a, &keys[1], vec![0xff; 40]);
     let mut value = a.store().get(&keys[2]).unwrap().unwrap();
     let at = value.windows(3).rposition(|bytes| bytes == b"xxx").unwrap();
@@ -238,7 +237,7 @@ fn events_without_another_copy_stay_listed() {
     assert_eq!(a.scrub_counts().places_missing, missing, "counted once, however often it is found");
 }
 
-/// What is missing waits for a checkpoint that covers the rest of it, and that for what was got back.
+/// The repair waits for a checkpoint that compacts the remaining events, and that checkpoint depends on recovered ones.
 #[test]
 fn new_events_can_build_on_restored_ones_while_others_are_missing() {
     const ROUNDS: u32 = 3;
@@ -258,7 +257,7 @@ fn new_events_can_build_on_restored_ones_while_others_are_missing() {
         says(&mut first, "store-17.m2", round);
     }
     carry(&first, &mut hub);
-    // The other node of the site had not heard of that; it then says in short what it heard last, and drops it.
+    // The site's other node has not seen that. It then checkpoints the state that it last saw, and prunes it.
     says(&mut second, "store-17.m1", 100);
     carry(&first, &mut second);
     second.checkpoint(&document(Kind::Machine, "store-17.m2"), 1).unwrap().unwrap();
@@ -279,7 +278,7 @@ fn new_events_can_build_on_restored_ones_while_others_are_missing() {
     same(&hub, &open(hub.store().fork(), HUB_A, 78));
 }
 
-/// A checkpoint covers what was lost, so nobody gives that back, and nothing else comes for the document.
+/// A checkpoint compacts the lost events, so no peer restores them, and no other event arrives for the document.
 #[test]
 fn the_next_scrub_executes_documents_that_had_missing_events() {
     let (mut hub, _, mut first) = fleet();
@@ -338,7 +337,7 @@ fn a_withheld_event_shows_and_another_peer_gives_it() {
     }
     a.commit().unwrap();
     carry(&a, &mut b);
-    // A hub that leaves an event out of a group, as only a checkpoint may.
+    // A hub omits an event from a group, which is allowed only for compacted events.
     let entries = a.log(&profiles(), 0, usize::MAX).unwrap().entries;
     let Record::Group(first) = Record::decode(a.fleet(), &entries[0].bytes).unwrap() else {
         panic!("a group")
@@ -435,7 +434,7 @@ proptest! {
         let found = scrubbed(&mut a, &profiles());
         prop_assert!(found.missing > 0);
         if settle_first {
-            // One whose record is there: what such a document was made of is not needed to change it.
+            // Pick a document whose record survives: it can be changed without its lost history.
             let known = (0..5).find(|name| !documents.contains(name)).unwrap();
             write(&mut a, 700 + u32::from(known));
             a.settle().unwrap();

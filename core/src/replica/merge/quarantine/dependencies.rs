@@ -1,7 +1,7 @@
-//! The replica notes what the records that it set aside wait for.
+//! Tracks the prerequisites that quarantined records wait for.
 //!
-//! The records stay on disk. These notes tell when to read one again. So a commit costs nothing if no record waits for
-//! what it brought.
+//! The records stay on disk, and this index says when to retry each, so a commit costs nothing if no record waits for
+//! its events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,32 +11,32 @@ use crate::log::Entry;
 use crate::name::Scope;
 use crate::replica::merge::Want;
 
-/// Most things that are remembered to be waited for, some 10 MB. Of what else waits it is not known for what, so all of
-/// it is tried again whenever something comes that is waited for.
+/// Maximum number of tracked prerequisites, about 10 MB. Beyond that, all records are retried whenever a tracked one
+/// arrives.
 const WANTS_MAX: usize = 65_536;
 
-/// First and last place of stretches of a chain, in order.
+/// Ranges of a chain's sequence numbers, each as first and last, in ascending order.
 type Stretches = Vec<(u64, u64)>;
 
-/// Records that are set aside, by their last positions.
+/// An index from missing prerequisites to the quarantined records, identified by last position, that wait for them.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Waiting {
-    /// Who waits for a chain to come to a place.
+    /// The records that wait for a chain to reach a sequence number.
     by_place: BTreeMap<(Scope, ChainId, u64), BTreeSet<u64>>,
     by_event: BTreeMap<EventId, BTreeSet<u64>>,
     by_author: BTreeMap<Author, BTreeSet<u64>>,
     wants: usize,
     is_over: bool,
-    /// Whether something came while it is not known what all wait for.
+    /// Whether all records must be retried, because something arrived that untracked ones may wait for.
     wants_all: bool,
-    /// To be tried with the next commit.
+    /// The records to retry with the next commit.
     ready: BTreeSet<u64>,
-    /// What is set aside, whether it was taken since or not.
+    /// The ranges of quarantined events, including those that have been merged since.
     places: BTreeMap<Scope, BTreeMap<ChainId, Stretches>>,
 }
 
 impl Waiting {
-    /// Adds a record, in the order of positions, to be tried.
+    /// Adds a quarantined record and schedules it for a merge. Records must be added in position order.
     pub(in crate::replica) fn add(&mut self, position: u64, entries: &[(Scope, Entry)]) {
         self.ready.insert(position);
         for (scope, entry) in entries {
@@ -49,7 +49,7 @@ impl Waiting {
         }
     }
 
-    /// Notes what a record waits for.
+    /// Records the prerequisites that the quarantined record at `position` waits for.
     pub(in crate::replica) fn wait(&mut self, position: u64, wants: Vec<Want>) {
         for want in wants {
             if self.wants >= WANTS_MAX {
@@ -67,7 +67,7 @@ impl Waiting {
         }
     }
 
-    /// A chain is held to a place now.
+    /// Schedules the records that wait for a chain to reach `seq` or less.
     pub(in crate::replica) fn meet_place(&mut self, scope: &Scope, chain: ChainId, seq: u64) {
         if self.by_place.is_empty() {
             return;
@@ -80,14 +80,14 @@ impl Waiting {
         }
     }
 
-    /// An event is held now, or known to be covered.
+    /// Schedules the records that wait for an event, which is now stored or known to be compacted.
     pub(in crate::replica) fn meet_event(&mut self, id: &EventId) {
         if let Some(positions) = self.by_event.remove(id) {
             self.have_come(positions);
         }
     }
 
-    /// Keys may have been enrolled.
+    /// Schedules the records that wait for an author that is now enrolled.
     pub(super) fn meet_authors(&mut self, is_enrolled: impl Fn(&Author) -> bool) {
         let enrolled: Vec<Author> =
             self.by_author.keys().filter(|author| is_enrolled(author)).copied().collect();
@@ -97,7 +97,7 @@ impl Waiting {
         }
     }
 
-    /// Boots of a scope were closed, which ends the wait for them and of what they wrote.
+    /// Schedules a full retry if the scope has quarantined records, because an epoch fence can end their wait.
     pub(super) fn meet_closing(&mut self, scope: &Scope) {
         self.wants_all |= self.places.contains_key(scope);
     }
@@ -108,28 +108,28 @@ impl Waiting {
         self.ready.extend(positions);
     }
 
-    /// Whether everything is to be tried, because it is not known of all what they wait for.
+    /// Returns whether all quarantined records must be retried, rather than only the scheduled ones.
     pub(super) fn wants_all(&self) -> bool {
         self.wants_all
     }
 
-    /// Has all these records tried, and forgets what they waited for.
+    /// Schedules all these records for a retry, and forgets their prerequisites.
     pub(super) fn try_all(&mut self, positions: BTreeSet<u64>) {
         let places = std::mem::take(&mut self.places);
         *self = Self { ready: positions, places, ..Self::default() };
     }
 
-    /// The next record to try.
+    /// Removes and returns the position of the next record to retry.
     pub(in crate::replica) fn next(&mut self) -> Option<u64> {
         self.ready.pop_first()
     }
 
-    /// The places that chains have to come to.
+    /// Iterates over the chains that records wait for, each with the sequence number that it must reach.
     pub(in crate::replica) fn chains(&self) -> impl Iterator<Item = (Scope, ChainId, u64)> {
         self.by_place.keys().cloned()
     }
 
-    /// What is set aside of a chain.
+    /// Iterates over the quarantined ranges of a chain, as first and last sequence number.
     pub(in crate::replica) fn places(
         &self,
         scope: &Scope,
@@ -139,7 +139,7 @@ impl Waiting {
         stretches.into_iter().flatten().copied()
     }
 
-    /// What is set aside: scope, chain, first and last place.
+    /// Iterates over all quarantined ranges: scope, chain, and first and last sequence number.
     pub(super) fn all_places(&self) -> impl Iterator<Item = (&Scope, &ChainId, u64, u64)> {
         self.places.iter().flat_map(|(scope, chains)| {
             chains.iter().flat_map(move |(chain, stretches)| {
@@ -148,7 +148,7 @@ impl Waiting {
         })
     }
 
-    /// Forgets what is set aside of a scope; false if that is nothing.
+    /// Forgets a scope's quarantined ranges. Returns false if it had none.
     pub(in crate::replica) fn forget(&mut self, scope: &Scope) -> bool {
         let wants = &mut self.wants;
         self.by_place.retain(|(of, ..), positions| {

@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
-//! A bit flips somewhere in the files of a real store: nothing that is read then is wrong without being told.
+//! Flips single bits in the files of a real store, and checks that no corruption goes unreported.
 //!
-//! One bit in each 4 KiB of the engine's file, one at a time, and what is found is compared with the undamaged copy. Every
-//! so-many-th of them is tried; all are with `DRIFTLESS_FLIPS=all cargo test --release -p driftless-core flips`.
+//! One bit per 4 KiB of the engine's file is flipped, one at a time, and the result is compared with the undamaged
+//! copy. Only a sample is tried, unless run with `DRIFTLESS_FLIPS=all cargo test --release -p driftless-core flips`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ use crate::testing::{carry, open, put};
 const HUB_A: u16 = 1;
 const DOCUMENTS: u32 = 240;
 const PAGE_BYTES: usize = 4 << 10;
-/// Of so many pages one is tried, unless all are.
+/// One page in this many is tried, unless all are requested.
 const PAGES_PER_FLIP: usize = 16;
 
-/// What a replica shows.
+/// The visible content of a replica, for comparison before and after damage.
 #[derive(PartialEq)]
 struct Shown {
     views: BTreeMap<Document, Option<Value>>,
@@ -36,7 +36,7 @@ fn shown(node: &Replica) -> Shown {
     let view = |document: &Document| {
         let view = node.get(document).ok().flatten()?;
         let mut resource = Value::clone(&view.resource);
-        // A position of this replica's own log.
+        // The resource version is local to this replica's log.
         resource["metadata"].as_object_mut()?.remove("resourceVersion");
         Some(resource)
     };
@@ -44,7 +44,7 @@ fn shown(node: &Replica) -> Shown {
     Shown { views, vectors: node.scopes().map(|scope| (scope.clone(), node.vector(scope))).collect() }
 }
 
-/// How a node left its store.
+/// How the node stopped before its store was damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Left {
     AfterOneRun,
@@ -52,7 +52,7 @@ enum Left {
     Killed,
 }
 
-/// Two hubs' history, one's in a directory as it was left, and the other hub.
+/// Writes two hubs' history. Leaves one hub's store in `dir`, and returns its content and the other hub.
 fn made(dir: &Path, engine: StoreEngine, left: Left) -> (Shown, Replica<MemoryStore>) {
     let open_dir = dir.with_extension("open");
     let (first, mut b, _) = fleet();
@@ -89,7 +89,7 @@ fn made(dir: &Path, engine: StoreEngine, left: Left) -> (Shown, Replica<MemorySt
     carry(&a, &mut b);
     let shown = shown(&a);
     match left {
-        // The files are as they are while it runs.
+        // Copy the files while the store is still open.
         Left::Killed => copy(&open_dir, dir),
         Left::Stopped | Left::AfterOneRun => {
             drop(a);
@@ -99,12 +99,12 @@ fn made(dir: &Path, engine: StoreEngine, left: Left) -> (Shown, Replica<MemorySt
     (shown, b)
 }
 
-/// A store that an engine keeps.
+/// Returns the disk options that select a storage engine.
 pub(in crate::replica::integrity::fsck) fn with(engine: StoreEngine) -> DiskOptions {
     DiskOptions { engine: Some(engine), ..DiskOptions::default() }
 }
 
-/// The file that holds what an engine keeps.
+/// Returns the name of an engine's data file.
 pub(in crate::replica::integrity::fsck) fn file_of(engine: StoreEngine) -> &'static str {
     match engine {
         StoreEngine::Sled => "db",
@@ -112,7 +112,7 @@ pub(in crate::replica::integrity::fsck) fn file_of(engine: StoreEngine) -> &'sta
     }
 }
 
-/// The directory of what a store holds, as its format record says.
+/// Returns the directory of the store's current generation, according to its format record.
 pub(in crate::replica::integrity::fsck) fn held(store: &Path) -> PathBuf {
     let format = std::fs::read_to_string(store.join("format")).unwrap();
     store.join(format.lines().nth(1).unwrap().replace(' ', "."))
@@ -124,7 +124,7 @@ fn only_vanished(error: std::io::Error) -> std::io::Result<u64> {
 
 pub(in crate::replica::integrity::fsck) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
-    // What a store has replaced is removed while it is used.
+    // A running store may delete replaced files during the copy.
     for file in std::fs::read_dir(from).into_iter().flatten() {
         let file = file.unwrap();
         let target = to.join(file.file_name());
@@ -148,7 +148,7 @@ fn found_wrong(found: &Scrubbed) -> usize {
     (found.missing + found.runs_dropped + found.documents_mended + found.unlisted) as usize
 }
 
-/// Opens a damaged store, looks, and has it healed by a peer.
+/// Opens a damaged store, checks its content, and repairs it from a peer.
 fn outcome(dir: &Path, before: &Shown, peer: &Replica<MemoryStore>) -> (Outcome, String) {
     let store = match DiskStore::open(dir, DiskOptions::default()) {
         Ok(store) => store,
@@ -226,7 +226,7 @@ fn flip_bits(engine: StoreEngine) {
         for page in (0..=used / PAGE_BYTES).step_by(every) {
             let dir = root.path().join("flipped");
             copy(&sound, &dir);
-            // Another place in each page, and another bit.
+            // Use a different offset and bit in each page.
             let at = (page * PAGE_BYTES + page.wrapping_mul(2_654_435_761) % PAGE_BYTES).min(used);
             let mut flipped = file.clone();
             flipped[at] ^= 1 << (page % 8);

@@ -1,15 +1,16 @@
 #![allow(clippy::unwrap_used)]
-//! The power fails while a real store is written to: what was acknowledged is there, and nothing is torn.
+//! Simulates power loss while a real store is written: acknowledged writes survive, and nothing is torn.
 //!
-//! What is modelled: the engine's file holds what it did when the last `sync_data` of it returned, and of every 4 KiB
-//! that were written since, either all or nothing, each for itself; or none of them. So are the journal and
-//! the acknowledgement mark. Some losses are within a flush: redb writes for that alone. What is not: a device that forgets
-//! what it was told to sync, and files that sled writes only when it opens (`conf`, `snap.*`), which stay as they were
-//! found; and the format record, which is replaced and synced as a whole. Nothing is in `blobs/`, by the size of our records.
+//! The model: the engine's file has its content as of the last `sync_data`, plus an arbitrary subset of the 4 KiB pages
+//! written since. The same holds for the journal and the acknowledgement marker. Some losses occur within a flush,
+//! which is the only time that redb writes.
+//!
+//! Not modelled: a device that drops fsynced data; the files that sled writes only when it opens (`conf`, `snap.*`);
+//! and the format record, which is replaced and fsynced as a whole. Our records are too small for `blobs/`.
 //!
 //! This test covers the replica. `tests/suite/machines/power_loss.rs` covers the store, below a real file system.
 //!
-//! `DRIFTLESS_POWER_LOSSES=500 cargo test --release -p driftless-core power` does more of them.
+//! `DRIFTLESS_POWER_LOSSES=500 cargo test --release -p driftless-core power` runs more iterations.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,14 +31,14 @@ use crate::testing::{self, carry, put};
 const LOSSES: u64 = 25;
 const PAGE_BYTES: usize = 4 << 10;
 const OPERATIONS_MAX: u64 = 60;
-/// Profiles that are written one by one, beside two that are always written together.
+/// Number of profiles that are written individually, besides two that are always written together.
 const PROFILES: u64 = 12;
 const MARK: &str = "acknowledged";
 const JOURNAL: &str = "journal";
 
 type Files = BTreeMap<&'static str, Vec<u8>>;
 
-/// A store that remembers what its files were when they were last synced, and the time before that; the last one last.
+/// A store wrapper that snapshots its files at the last two fsyncs, oldest first.
 struct Synced {
     inner: DiskStore,
     files: Arc<Mutex<[Files; 2]>>,
@@ -50,7 +51,7 @@ impl Synced {
         (Self { inner, files: Arc::clone(&files) }, files)
     }
 
-    /// Takes what the files are now for synced.
+    /// Snapshots the current files as fsynced.
     fn remember(&self) {
         let mut remembered = self.files.lock().unwrap();
         let now = files(&self.inner);
@@ -83,7 +84,7 @@ impl Store for Synced {
     fn apply(&mut self, batch: Batch) -> Result<(), StoreError> {
         self.inner.apply(batch)?;
         if self.inner.engine() == StoreEngine::Redb {
-            // It writes what it syncs, and nothing else: much at once is durable without a flush.
+            // Redb fsyncs whatever it writes, so a large batch is durable without a flush.
             self.remember();
         } else {
             // A batch that does not fit into the journal syncs what is there.
@@ -111,10 +112,11 @@ impl Store for Synced {
     }
 }
 
-/// What a client was told is written, and what it tried last, by profile.
+/// For each profile, the last acknowledged counter value and the last attempted one.
 type Written = BTreeMap<String, (u64, u64)>;
 
-/// Writes, commits, settles and writes the store anew for a while; stops anywhere. Says whether that is within a flush.
+/// Randomly writes, commits, flushes and compacts, then stops at a random point. Returns whether that is within a
+/// flush.
 fn work(node: &mut Replica, written: &mut Written, random: &mut TestRng) -> bool {
     for _ in 0..random.next_u64() % OPERATIONS_MAX {
         match random.next_u64() % 8 {
@@ -147,8 +149,8 @@ fn work(node: &mut Replica, written: &mut Written, random: &mut TestRng) -> bool
     false
 }
 
-/// What a device may hold: of what was written since the last sync, each page for itself, or nothing. Redb syncs a file
-/// that grew before anything in it says so.
+/// Returns a file as it may be after a power loss, with a random subset of the pages written since the last fsync. Redb
+/// fsyncs a grown file before referring to the new space.
 fn lose(engine: StoreEngine, synced: &[u8], latest: &[u8], random: &mut TestRng) -> Vec<u8> {
     let share = [0, 1, 2, 4][(random.next_u64() % 4) as usize];
     let is_as_short = random.next_u64().is_multiple_of(2) && engine != StoreEngine::Redb;

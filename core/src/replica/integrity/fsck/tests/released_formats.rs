@@ -1,8 +1,9 @@
 #![allow(clippy::unwrap_used)]
-//! Stores as released versions left them open with this one, and hold what they held.
+//! Compatibility tests: stores written by released versions open with this one and keep their content.
 //!
-//! `format-N.store` is a store of format N, packed by [`pack`]. A version with a new format adds its own, which
-//! `DRIFTLESS_GOLDEN=DIR cargo test -p driftless-core golden` writes into a directory; no other is ever written again.
+//! `format-N.store` is a store of format N, packed by [`pack`]. A release with a new format adds its own, which
+//! `DRIFTLESS_GOLDEN=DIR cargo test -p driftless-core golden` writes into a directory. Existing ones are never
+//! regenerated.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +31,7 @@ fn a_golden_store_holds_what_it_held() {
     }
 }
 
-/// What was a store of format 1 is kept, is one still, and can be brought to the present format as the first time.
+/// Migration keeps a copy of the format 1 store, which is still valid and can be migrated again.
 #[test]
 fn a_store_is_kept_as_it_was_before_it_is_migrated() {
     let dir = tempfile::tempdir().unwrap();
@@ -50,7 +51,7 @@ fn a_store_is_kept_as_it_was_before_it_is_migrated() {
     assert_holds(back.path());
 }
 
-/// Every stage at which a migration can end, as it leaves the directory.
+/// Covers the directory state at every stage at which a migration can be interrupted.
 #[test]
 fn an_interrupted_migration_begins_again_or_is_finished() {
     let migrated = tempfile::tempdir().unwrap();
@@ -87,7 +88,7 @@ fn an_interrupted_migration_begins_again_or_is_finished() {
     }
 }
 
-/// What [`fill`] wrote is there, and nothing is wrong with it.
+/// Asserts that the store passes `fsck` and contains what [`fill`] wrote.
 fn assert_holds(dir: &Path) {
     let open_store = || DiskStore::open(dir, DiskOptions::default()).unwrap();
     let checked = check(open_store(), config()).unwrap();
@@ -109,7 +110,7 @@ fn assert_holds(dir: &Path) {
     assert!(node.store().space().live_bytes > 6_000, "{:?}", node.store().space());
 }
 
-/// Writes stores of the present formats where that is asked for.
+/// Writes golden stores of the current formats if `DRIFTLESS_GOLDEN` is set.
 #[test]
 fn golden_stores_are_written_on_request() {
     for (engine, name) in [(StoreEngine::Sled, "format-2.store"), (StoreEngine::Redb, "format-3.store")] {
@@ -125,8 +126,8 @@ fn golden_stores_are_written_on_request() {
     }
 }
 
-/// Every kind of record: runs and a tail, records of scopes and documents, a value in pieces, a checkpoint and the
-/// gap before it, a conflict, a record of the node's own.
+/// Writes every kind of record: segments, a shared log, scope and document records, a chunked value, a checkpoint with
+/// its gap, a conflict, and a node-local record.
 fn fill(store: DiskStore) {
     let (mut a, mut b, mut edge) = fleet();
     let mut node = open(store, HUB_A, 5);
@@ -161,7 +162,7 @@ fn large_text() -> String {
     "x".repeat(6_000)
 }
 
-/// All files at and below a directory, but locks.
+/// Reads all files under a directory, except lock files.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![dir.to_owned()];
@@ -177,7 +178,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// For each file the length of its name, its name, its length and its bytes; compressed.
+/// Packs a directory into a compressed archive: for each file, its name's length, name, length and bytes.
 fn pack(dir: &Path) -> Vec<u8> {
     let mut packed = vec![];
     for (name, bytes) in files(dir) {
