@@ -56,7 +56,7 @@ pub(in crate::replica) fn prepare(
     let last = tail.last().and_then(|record| record.key.last_chunk().copied()).map_or(0, u64::from_be_bytes);
     for record in &tail {
         if !record.is_readable {
-            damage.note(&record.key, "a record of the unsettled end of the log");
+            damage.note(&record.key, "a record of the log's unflushed end");
         } else if record.is_behind_gap {
             damage.note(&record.key, "the unflushed part of the log before this record");
         }
