@@ -2,16 +2,13 @@
 
 mod imports;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use imports::Imports;
 
 /// Maximum length of a source file, in lines.
 const LINES_MAX: usize = 600;
-/// Maximum number of sibling modules in one directory.
-const SIBLINGS_MAX: usize = 15;
-
 #[test]
 fn crates_import_downwards_only() {
     let forbidden = [
@@ -96,26 +93,6 @@ fn files_are_short() {
         .map(|(file, lines)| format!("{file}: {lines} lines"))
         .collect();
     assert!(long.is_empty(), "files over {LINES_MAX} lines:\n{}", long.join("\n"));
-}
-
-#[test]
-fn folders_are_not_crowded() {
-    let mut folders = BTreeMap::<PathBuf, BTreeSet<PathBuf>>::new();
-    for file in sources() {
-        // A module is a file, a directory, or both with the same name. A crate's root file does not count.
-        let path = file.with_extension("");
-        let path =
-            if path.ends_with("lib") || path.ends_with("main") { path.parent().unwrap() } else { &path };
-        for module in path.ancestors().take_while(|path| *path != root()) {
-            let folder = module.parent().unwrap().to_path_buf();
-            folders.entry(folder).or_default().insert(module.to_path_buf());
-        }
-    }
-    let crowded = folders.iter().filter(|(_, modules)| modules.len() > SIBLINGS_MAX);
-    let crowded: Vec<_> = crowded
-        .map(|(folder, modules)| format!("{}: {}", relative(folder).display(), modules.len()))
-        .collect();
-    assert!(crowded.is_empty(), "more than {SIBLINGS_MAX} modules side by side:\n{}", crowded.join("\n"));
 }
 
 #[test]

@@ -11,11 +11,9 @@ use axum::Router;
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::{MethodFilter, MethodRouter, on};
-use driftless_core::name::Document;
 use driftless_identity::caller::{Local, Right};
 
-use super::http::status_error::{Named, StatusError, named};
-use super::{Api, Caller};
+use crate::{Api, Caller};
 
 /// Permission that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,23 +132,4 @@ impl Routes {
 /// Returns whether the last parameter of a route takes the rest of the path, slashes included.
 fn has_wildcard(path: &str) -> bool {
     path.contains("{*")
-}
-
-/// Fails with 403 unless the caller may read `document`.
-pub(crate) fn check_reading(api: &Api, caller: &Caller, document: &Document) -> Result<(), StatusError> {
-    caller
-        .may_read_document(api.local(), document)
-        .map_err(|why| StatusError::forbidden(named(document), &why))
-}
-
-/// Fails with 403 unless the caller may read the site's desired configuration.
-pub(crate) fn check_reading_site(api: &Api, caller: &Caller, site: &Document) -> Result<(), StatusError> {
-    check_reading(api, caller, site)?;
-    caller.may_see(api.local(), &site.scope()).map_err(|why| StatusError::forbidden(named(site), &why))
-}
-
-/// Fails with 403 unless the caller may read in `namespace`, or in all namespaces for `None`.
-pub(crate) fn check_reading_in(caller: &Caller, namespace: Option<&str>) -> Result<(), StatusError> {
-    let named = Named { plural: "namespaces", kind: "Namespace", name: namespace.unwrap_or_default() };
-    caller.may_list(namespace).map_err(|why| StatusError::forbidden(named, &why))
 }

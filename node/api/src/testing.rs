@@ -1,18 +1,23 @@
 //! In-memory [`Backend`] for tests. It writes with the key of the fleet's authority, and its clock advances only on
 //! request.
 
-pub use crate::write::with_identity;
+pub use driftless_control::write::with_identity;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use driftless_core::ids::Boot;
+use driftless_core::ids::FleetId;
 use driftless_core::replica::Config;
+use driftless_core::replica::Replica;
 use driftless_core::store::MemoryStore;
+use driftless_core::store::Store;
 use ed25519_dalek::SigningKey;
+use serde_json::Value;
+use tokio::sync::watch as signal;
 
-use super::*;
+use crate::*;
 
 /// 2026-11-22T14:00:00Z.
 pub const NOON_MS: u64 = 1_795_356_000_000;

@@ -19,12 +19,16 @@ mod writing;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, StatusCode, header};
+use driftless_control::write;
+use driftless_core::ids::Author;
 use driftless_core::name::{Document, Kind};
+use serde_json::Value;
 use serde_json::json;
+use tokio::sync::watch as signal;
 use tower_service::Service as _;
 
-use super::testing::{Bench, NOON_MS};
-use super::*;
+use crate::testing::{Bench, NOON_MS};
+use crate::*;
 
 pub(crate) const PROFILES: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles";
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use driftless_model::request::{Parameter, RequestPath};
 
-use super::client::query::{Parameter, Query};
 use crate::telemetry::LogFormat;
 
 /// Options that every command takes.
@@ -117,7 +117,7 @@ pub struct Removal {
 
 impl Limit {
     /// Adds the limit to a request's query.
-    pub(super) fn on(&self, path: Query) -> Query {
+    pub(super) fn on(&self, path: RequestPath) -> RequestPath {
         path.with_parameter(self.max_sites())
     }
 
@@ -132,7 +132,7 @@ impl Limit {
 
 impl Intent {
     /// Adds the reason and the dry run to a request's query.
-    pub(super) fn on(&self, path: Query) -> Query {
+    pub(super) fn on(&self, path: RequestPath) -> RequestPath {
         path.with_some("reason", self.reason.as_deref()).with_some("dryRun", self.dry_run())
     }
 

@@ -38,6 +38,7 @@ use rustls_pki_types::ServerName;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
+use driftless_model::request::{self, ApiRequest, Decoded};
 use endpoint::Endpoint;
 
 pub use answer::{Answer, Refusal};
@@ -262,7 +263,23 @@ impl Client {
         self.endpoint.url()
     }
 
-    /// Sends a request and returns the JSON body of the response.
+    /// Sends a typed request, and decodes its response.
+    pub async fn call<R: ApiRequest>(&self, request: &R) -> Result<Decoded<R::Response>, ClientError> {
+        let method = match R::METHOD {
+            request::Method::Get => Method::GET,
+            request::Method::Post => Method::POST,
+            request::Method::Put => Method::PUT,
+            request::Method::Delete => Method::DELETE,
+        };
+        let path = request.path();
+        let ask = match request.body() {
+            Some(body) => Ask::send(method, path.as_str(), &body),
+            None => Ask { method, ..Ask::get(path.as_str()) },
+        };
+        self.json(ask).await.map(Decoded::from)
+    }
+
+    /// Sends a request and returns the answer's JSON.
     pub async fn json(&self, ask: Ask<'_>) -> Result<Value, ClientError> {
         Ok(self.answer(ask).await?.value)
     }

@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use driftless_api::concerns_many;
 use driftless_core::name::{Document, Kind};
 use driftless_format::yaml::{ParsedDocument, read_inputs};
+use driftless_model::request::RequestPath;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::arguments::{Files, Limit};
-use super::client::query::Query;
 use super::client::resource_names::{Resource, of_manifest};
 use super::failure::Failure;
 use super::manifest::live::Target;
@@ -40,12 +40,12 @@ pub(super) struct Manifest {
 
 impl Manifest {
     /// Returns the API path of the resource.
-    pub(super) fn path(&self) -> Query {
+    pub(super) fn path(&self) -> RequestPath {
         self.resource.path(Some(&self.namespace), Some(&self.name))
     }
 
     /// Returns the API path of the resource's collection.
-    pub(super) fn collection(&self) -> Query {
+    pub(super) fn collection(&self) -> RequestPath {
         self.resource.path(Some(&self.namespace), None)
     }
 

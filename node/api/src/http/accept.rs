@@ -4,13 +4,12 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
 use driftless_format::yaml::to_yaml;
 use futures_util::TryStreamExt as _;
 use serde_json::{Value, json};
 
-use super::status_error::StatusError;
-
-/// Representation of a response, negotiated from the `Accept` header.
+/// Form of an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// JSON; the handler chooses between resources and a `Table`.

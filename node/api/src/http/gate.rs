@@ -5,6 +5,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
 use driftless_format::time::{human_duration, parse_duration, rfc3339};
 use driftless_identity::caller::{Caller, Right, Shown, Voucher};
 use driftless_identity::quota::Share;
@@ -15,9 +16,8 @@ use super::accept::Form;
 use super::metrics::Timed;
 use super::request::{ListQuery, bearer, is_true, query};
 use super::server::{Holder, Newcomer, Presented, Stop};
-use super::session;
-use super::status_error::StatusError;
 use crate::access::{Needs, Rule};
+use crate::ui::session;
 use crate::{Api, Freshness, REQUESTS_MAX, REQUESTS_PER_CALLER_MAX};
 
 const POSITION: HeaderName = HeaderName::from_static("x-driftless-position");

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
 
-use super::status_error::StatusError;
 use crate::Api;
 
 /// Query parameters of the health endpoints. Unknown ones that Kubernetes probes send, such as `exclude`, are ignored.

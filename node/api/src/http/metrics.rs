@@ -15,7 +15,8 @@ use driftless_core::store::Store as _;
 
 use self::text::{Exposition, Format};
 use super::metric::{Metric, MetricKind};
-use crate::{Api, StatusError};
+use crate::Api;
+use driftless_control::error::StatusError;
 
 pub(crate) use self::latency::Timed;
 
@@ -49,7 +50,7 @@ pub(crate) async fn metrics(
     let mut families = of_api(&api);
     families.extend(of_replica(&api).await?);
     families.extend(sites::metrics(&api).await?);
-    families.extend(crate::operations::content::metrics(&api).await?);
+    families.extend(crate::v1::content::metrics(&api).await?);
     families.extend(api.backend().metrics().await);
     if api.local().site.is_none() {
         families.extend(api.progress_metrics().await?);

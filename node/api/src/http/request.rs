@@ -6,6 +6,10 @@ use axum::body::{Body, Bytes};
 use axum::extract::Query;
 use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::{Named, StatusError};
+use driftless_control::kinds::Served;
+use driftless_control::write::site_limits::MaxSites;
+use driftless_control::write::warnings::WarningCode;
 use driftless_core::event::Batch;
 use driftless_core::name::Document;
 use futures_util::StreamExt as _;
@@ -15,10 +19,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::SemaphorePermit;
 
-use super::status_error::{Named, StatusError};
-use crate::kubernetes::kinds::Served;
 use crate::kubernetes::table::RowObject;
-use crate::write::site_limits::MaxSites;
 use crate::{Api, BODY_BYTES_MAX};
 
 /// Timeout for receiving a request body.
@@ -179,7 +180,7 @@ pub(crate) struct ListQuery {
     pub(crate) send_initial_events: Option<String>,
     pub(crate) timeout_seconds: Option<u64>,
     pub(crate) include_object: Option<String>,
-    /// Driftless extension: a past time to read at, in the syntax of [`crate::resolution::as_of::moment`]. Defaults to
+    /// A parameter of Driftless: a moment, as [`driftless_control::as_of::moment`] reads it. The default is
     /// now.
     pub(crate) at: Option<String>,
     pub(crate) limit: Option<i64>,
@@ -214,15 +215,6 @@ pub(crate) struct WriteQuery {
     batch: Option<String>,
     /// Driftless extension: a warning to suppress.
     pub(crate) ignore_warning: Option<WarningCode>,
-}
-
-/// A warning that a client can turn off.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub(crate) enum WarningCode {
-    NothingMatched,
-    /// A code that only a newer release knows.
-    #[serde(other)]
-    Unknown,
 }
 
 impl WriteQuery {
@@ -314,9 +306,6 @@ impl Target {
 pub(crate) fn created(value: Value) -> Response {
     (axum::http::StatusCode::CREATED, axum::Json(value)).into_response()
 }
-
-/// Maximum number of sites listed in an error or warning message.
-pub(crate) const SITES_NAMED_MAX: usize = 5;
 
 #[cfg(test)]
 mod tests {

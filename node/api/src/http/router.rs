@@ -4,16 +4,18 @@ use axum::Json;
 use axum::http::Method;
 use driftless_identity::caller::Right::{Administer, Read, Write};
 
-use super::{health, metrics, page, session};
+use super::{health, metrics};
 use crate::access::Needs::{Credential, Everywhere, Glance, Nothing, There};
 use crate::access::Routes;
-use crate::fleet::{listing, pulse, rollouts, site_details};
-use crate::history::{self, audit, blame, changes, conflicts, revert};
 use crate::kubernetes::resources::writes;
 use crate::kubernetes::{access_review, batch_get, discovery, events, namespaces, openapi, resources};
-use crate::operations::{self, bundle, content, digest, entries, people, status, tokens, verify};
-use crate::propagation::{progress, trace};
-use crate::resolution::{active, cluster, impact, render, resolve, spread, why};
+use crate::ui;
+use crate::ui::session;
+use crate::v1::{
+    access, active, audit, blame, bundle, changes, cluster, conflicts, content, digest, entries, history,
+    impact, operations, progress, pulse, render, resolve, revert, rollouts, site_details, sites, spread,
+    status, tokens, trace, verify, why,
+};
 
 const V1: &str = "/apis/driftless.dev/v1";
 const OF_FLEET: &str = "/apis/driftless.dev/v1/{plural}";
@@ -47,13 +49,13 @@ fn of_entries(routes: Routes) -> Routes {
 /// Adds the web UI and the routes that only it uses.
 fn of_page(routes: Routes) -> Routes {
     routes
-        .get("/ui", Nothing, page::index)
-        .get("/ui/{file}", Nothing, page::file)
+        .get("/ui", Nothing, ui::index)
+        .get("/ui/{file}", Nothing, ui::file)
         .post("/v1/session", Credential, session::begin)
         .add(Method::DELETE, "/v1/session", Credential, session::end)
         .get("/v1/pulse", There(Read), pulse::pulse)
         .get("/v1/activity", There(Read), progress::activity::activity)
-        .get("/v1/sites", There(Read), listing::sites)
+        .get("/v1/sites", There(Read), sites::sites)
         .get("/v1/sites/{namespace}/{name}", There(Read), site_details::site)
         .get("/v1/values", There(Read), why::values::values)
 }
@@ -141,7 +143,7 @@ fn reading(routes: Routes) -> Routes {
         .get("/v1/spread", There(Read), spread::values)
         .get("/v1/why", There(Read), why::why)
         .get("/v1/why-not", There(Read), why::why_not)
-        .get("/v1/rollouts/{namespace}/{name}", There(Read), rollouts::progress::of_one)
+        .get("/v1/rollouts/{namespace}/{name}", There(Read), rollouts::of_one)
         .get("/v1/content/{namespace}", There(Read), content::list)
         .get("/v1/content/{namespace}/{digest}", There(Read), content::read)
         .get("/v1/audit", There(Read), audit::audit)
@@ -170,8 +172,8 @@ fn changing(routes: Routes) -> Routes {
         .get("/v1/tokens", There(Administer), tokens::list)
         .post("/v1/tokens", There(Administer), tokens::create)
         .add(Method::DELETE, "/v1/tokens/{id}", There(Administer), tokens::revoke)
-        .get("/v1/access", There(Administer), people::list)
-        .add(Method::DELETE, "/v1/access/{name}", Everywhere(Administer), people::revoke)
+        .get("/v1/access", There(Administer), access::list)
+        .add(Method::DELETE, "/v1/access/{name}", Everywhere(Administer), access::revoke)
         .post("/v1/peers/cut", Everywhere(Administer), operations::cut)
         .post("/v1/peers/heal", Everywhere(Administer), operations::heal)
         .post("/v1/compact", Everywhere(Administer), operations::compact)

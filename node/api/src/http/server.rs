@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 
 use self::credential::{RequestCredential, ResponseMonitor};
 use self::places::Places;
-use super::status_error::StatusError;
+use driftless_control::error::StatusError;
 
 pub use self::credential::Holder;
 pub(crate) use self::places::Newcomer;
@@ -84,7 +84,7 @@ impl Stop {
     }
 
     /// Returns the holder of the request's credential.
-    pub(super) fn holder(&self) -> Option<Holder> {
+    pub(crate) fn holder(&self) -> Option<Holder> {
         self.credential.holder()
     }
 

@@ -10,6 +10,8 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
+use driftless_control::error::{Cause, Named, StatusError};
+use driftless_control::kinds::Served;
 use driftless_core::name::{Document, Kind};
 use driftless_fleet::own_revocation;
 use driftless_identity::caller::{Local, Right};
@@ -19,10 +21,9 @@ use serde_json::{Value, json};
 use crate::access::Rule;
 use crate::http::gate::Vouched;
 use crate::http::request;
-use crate::http::status_error::{Cause, Named, StatusError};
-use crate::operations::bundle::check_keys;
-use crate::operations::check_authority;
-use crate::{Api, Caller, GROUP, Served};
+use crate::v1::bundle::check_keys;
+use crate::v1::operations::check_authority;
+use crate::{Api, Caller, GROUP};
 
 /// Read-only verbs.
 const READS: [&str; 3] = ["get", "list", "watch"];

@@ -11,16 +11,17 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
+use driftless_control::authorization::check_reading;
+use driftless_control::error::StatusError;
+use driftless_control::feed::Subject;
+use driftless_control::feed::{Need, object};
+use driftless_control::write::warnings::of_provisional;
 use driftless_core::name::{Document, Kind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::feed::{Need, object};
-use super::kinds::Subject;
-use crate::access::check_reading;
 use crate::http::request;
-use crate::http::status_error::StatusError;
-use crate::write::warnings;
+use crate::http::warnings;
 use crate::{Api, Caller};
 
 /// Maximum number of resources per request.
@@ -83,8 +84,7 @@ pub(crate) async fn named_ones(
     // Warn about provisional events: a client that finds its manifest unchanged sends no write, and would assume that
     // sites already run it.
     let provisional = api.read_briefly(move |held| {
-        let found =
-            named_well.iter().filter_map(|document| warnings::of_provisional(held, document).transpose());
+        let found = named_well.iter().filter_map(|document| of_provisional(held, document).transpose());
         found.take(WARNINGS_MAX).collect::<Result<Vec<_>, _>>()
     });
     let provisional = provisional.await?.map_err(StatusError::internal)?;

@@ -7,10 +7,10 @@
 use axum::Json;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
+use driftless_control::kinds::{SERVED, Served};
 use serde_json::{Value, json};
 
-use super::kinds::{SERVED, Served};
-use crate::http::status_error::StatusError;
 use crate::{GROUP, GROUP_VERSION};
 
 /// API group of aggregated discovery.

@@ -20,16 +20,16 @@ use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
 use self::derived::{Source, of_document, of_site};
-use super::selector::{FieldSelector, LabelSelector, SelectorError};
-use crate::access::check_reading_in;
-use crate::documents::DOCUMENTS_PER_READ;
-use crate::fleet::resolved_sites::every_site;
-use crate::fleet::sites::some_sites;
-use crate::history::changes::waiter;
 use crate::http::request::{self, ListQuery, is_true};
 use crate::http::server::Stop;
-use crate::http::status_error::{Named, StatusError};
+use crate::v1::changes::waiter;
 use crate::{Api, Caller};
+use driftless_control::authorization::check_reading_in;
+use driftless_control::documents::DOCUMENTS_PER_READ;
+use driftless_control::error::{Named, StatusError};
+use driftless_control::read_model::resolved_sites::every_site;
+use driftless_control::read_model::sites::some_sites;
+use driftless_control::selector::{FieldSelector, LabelSelector, SelectorError};
 
 /// Maximum number of events per response. The newest are kept.
 const EVENTS_MAX: usize = 500;

@@ -1,18 +1,15 @@
 //! Filters resources for lists and watches, and renders them without a computed status.
 
+use driftless_control::error::StatusError;
+use driftless_control::feed::Subject;
+use driftless_control::selector::{FieldSelector, LabelSelector};
 use driftless_core::name::{Document, Kind};
-use driftless_core::replica::View;
 use driftless_fleet::held::Held;
 use driftless_identity::caller::{Local, Right};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::kinds::Subject;
-use super::resource_version;
-use super::selector::{FieldSelector, LabelSelector};
 use crate::http::request::{ListQuery, Target};
-use crate::http::status_error::StatusError;
-use crate::metadata;
-use crate::{Api, Caller, GROUP_VERSION, Served};
+use crate::{Api, Caller};
 
 /// Filter of a list or watch: kind, namespace, selectors and the caller's read permissions.
 #[derive(Debug, Clone)]
@@ -51,7 +48,8 @@ impl Filter {
 
     /// Creates a filter for listing namespaces, without checking the caller's permissions.
     pub(super) fn of_namespaces(api: &Api, caller: Caller, query: &ListQuery) -> Result<Self, StatusError> {
-        let refused = |error: super::selector::SelectorError| StatusError::bad_request(error.to_string());
+        let refused =
+            |error: driftless_control::selector::SelectorError| StatusError::bad_request(error.to_string());
         Ok(Self {
             subject: Subject::Namespaces,
             namespace: None,
@@ -122,27 +120,4 @@ impl Filter {
     pub(crate) fn has_selector(&self) -> bool {
         !self.labels.is_empty() || !self.fields.is_empty()
     }
-}
-
-/// Renders a current or past resource as stored, without a computed status.
-pub(crate) fn as_it_was(api: &Api, view: &View) -> Value {
-    let mut resource = metadata::shown(&view.resource);
-    resource["metadata"]["resourceVersion"] = json!(api.versions().format(view.version));
-    resource["metadata"]["selfLink"] = json!(self_link(view));
-    resource
-}
-
-/// Returns a resource's `selfLink`: its path, with a hash of its content as the fragment.
-pub(super) fn self_link(view: &View) -> String {
-    let document = &view.document;
-    let plural = Served::by_kind(view.document.kind()).plural;
-    let namespace = match document.namespace() {
-        "" => String::new(),
-        namespace => format!("namespaces/{namespace}/"),
-    };
-    format!(
-        "/apis/{GROUP_VERSION}/{namespace}{plural}/{}#{}",
-        document.name(),
-        resource_version::content(&view.resource)
-    )
 }

@@ -8,21 +8,21 @@ use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::{Cause, Named, StatusError};
+use driftless_control::feed::Subject;
+use driftless_control::feed::changes::Object;
+use driftless_control::feed::object::Name;
+use driftless_control::feed::{Feed, Need};
+use driftless_control::read_model::presence::with_times;
+use driftless_control::resource_version::Versions;
+use driftless_control::threads::blocking;
 use driftless_core::name::{Document, Kind};
 use serde_json::{Value, json};
 
-use super::feed::changes::Object;
-use super::feed::object::Name;
-use super::feed::{Feed, Need};
 use super::filter::Filter;
-use super::kinds::Subject;
-use super::resource_version::Versions;
 use super::table::{RowObject, table};
 use crate::Api;
-use crate::fleet::presence::with_times;
 use crate::http::request::{ListQuery, is_true};
-use crate::http::status_error::{Cause, Named, StatusError};
-use crate::threads::blocking;
 
 /// Buffer size at which a chunk of a streamed response is sent, in bytes.
 pub(super) const PART_BYTES: usize = 64 << 10;

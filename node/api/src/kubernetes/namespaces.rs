@@ -6,20 +6,20 @@ use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
+use driftless_control::authorization::check_reading_in;
+use driftless_control::error::{Named, StatusError};
+use driftless_control::feed::Need;
+use driftless_control::feed::Subject;
+use driftless_control::feed::object::Name;
+use driftless_control::feed::source::namespace;
 use driftless_core::name::is_label;
 use serde_json::json;
 
-use super::feed::Need;
-use super::feed::object::Name;
-use super::feed::source::namespace;
 use super::filter::Filter;
-use super::kinds::Subject;
 use super::table::table;
 use super::{lists, watch};
-use crate::access::check_reading_in;
 use crate::http::request::{self, ListQuery, is_true, wants_table};
 use crate::http::server::Stop;
-use crate::http::status_error::{Named, StatusError};
 use crate::{Api, Caller};
 
 /// `GET /api/v1/namespaces`: a list, or a watch.

@@ -11,11 +11,11 @@ mod v2;
 use axum::Json;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use driftless_control::kinds::{SERVED, Served};
 use driftless_core::schema::kinds;
 use driftless_core::schema::shape::{Field, Shape};
 use serde_json::{Map, Value, json};
 
-use super::kinds::{SERVED, Served};
 use crate::GROUP;
 
 /// Content type of the protobuf response, as Kubernetes returns it. Go cannot parse the type in the request, which

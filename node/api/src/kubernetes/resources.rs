@@ -4,19 +4,20 @@ use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
+use driftless_control::as_of;
+use driftless_control::authorization::check_reading;
+use driftless_control::error::StatusError;
+use driftless_control::feed::Subject;
+use driftless_control::feed::object::Name;
+use driftless_control::feed::object::as_it_was;
 use driftless_core::name::Kind;
 use serde_json::{Value, json};
 
-use super::feed::object::Name;
-use super::filter::{Filter, as_it_was};
-use super::kinds::Subject;
+use super::filter::Filter;
 use super::table::table;
 use super::{lists, watch};
-use crate::access::check_reading;
 use crate::http::request::{self, ListQuery, ResourcePath, Target, is_true};
 use crate::http::server::Stop;
-use crate::http::status_error::StatusError;
-use crate::resolution::as_of;
 use crate::{Api, Caller, GROUP_VERSION};
 
 mod body;

@@ -3,6 +3,7 @@
 //! Cells are computed from the resource as served, so a table never shows more than `-o json`. An unknown value is
 //! shown as `Unknown`, because a blank could be mistaken for healthy.
 
+use driftless_control::feed::Subject;
 use driftless_core::name::Kind;
 use driftless_fleet::hubs::capabilities::NodeVersion;
 use driftless_fleet::site_reports::CLUSTER;
@@ -10,10 +11,7 @@ use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_format::time::{human_duration, parse_rfc3339};
 use serde_json::{Value, json};
 
-use super::kinds::Subject;
-
-/// Table column: heading, JSON type, priority (0 is always shown, 1 only with `-o wide`), and the function that
-/// computes a cell from a resource and the current time.
+/// One column: heading, JSON type, priority (0 always shown, 1 with `-o wide`), and its cell.
 struct Column {
     name: &'static str,
     value_type: &'static str,

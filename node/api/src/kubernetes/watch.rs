@@ -10,20 +10,20 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
+use driftless_control::feed::changes::{EventType, Object};
+use driftless_control::feed::object::Name;
+use driftless_control::feed::{Feed, Need, expired};
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch as signal};
 use tokio::time::{Instant, sleep_until};
 
-use super::feed::changes::{EventType, Object};
-use super::feed::object::Name;
-use super::feed::{Feed, Need, expired};
 use super::filter::Filter;
 use super::lists::{PART_BYTES, large, shown_as_table};
 use super::table::{RowObject, table};
 use crate::Api;
 use crate::http::request::{ListQuery, is_true};
 use crate::http::server::Stop;
-use crate::http::status_error::StatusError;
 
 /// Maximum duration of a watch, after which clients reconnect.
 const WATCH_MAX: Duration = Duration::from_secs(3_600);

@@ -284,7 +284,7 @@ async fn very_many_sites_are_listed_without_a_feed_until_a_client_watches() {
     assert_eq!(table["rows"].as_array().unwrap().len(), 500);
     let bare = async || rig.get_table(&format!("{SITES}?limit=3&includeObject=None")).await["rows"].take();
     let cells = bare().await;
-    let feed = rig.api.feed(crate::kubernetes::kinds::Subject::Documents(Kind::Site));
+    let feed = rig.api.feed(driftless_control::feed::Subject::Documents(Kind::Site));
     assert_eq!(feed.changes().objects(None).count(), 0);
     // A watch can resume from such a list, unless an object has been deleted since.
     let [mut following, stopped] =

@@ -2,10 +2,10 @@
 
 mod counting;
 
+use driftless_control::read_model::resolved_sites::{EverySite, every_site};
 use driftless_format::time::rfc3339;
 
 use super::*;
-use crate::fleet::resolved_sites::{EverySite, every_site};
 
 /// Store 17 has a profile, and an override of the site.
 async fn store_17() -> Rig {

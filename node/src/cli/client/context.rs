@@ -1,8 +1,8 @@
 //! Selection of the node, credentials and namespace for a command, with helpers for common requests.
 
+use driftless_model::request::{ApiRequest, Decoded, RequestPath};
 use serde_json::Value;
 
-use super::query::Query;
 use super::{Answer, Ask, Client, kubeconfig};
 use crate::cli::arguments::Global;
 use crate::cli::failure::Failure;
@@ -36,12 +36,21 @@ impl Session {
         Self::open(&global)
     }
 
-    pub(in crate::cli) async fn get(&self, path: &Query) -> Result<Value, Failure> {
+    /// Sends a typed request, and decodes its response.
+    pub(in crate::cli) async fn call<R: ApiRequest>(
+        &self,
+        request: &R,
+    ) -> Result<Decoded<R::Response>, Failure> {
+        Ok(self.client.call(request).await?)
+    }
+
+    pub(in crate::cli) async fn get(&self, path: &RequestPath) -> Result<Value, Failure> {
         Ok(self.client.json(Ask::get(path.as_str())).await?)
     }
 
-    /// GETs a path fleet-wide. If that is forbidden, retries it for the session's namespace only.
-    pub(in crate::cli) async fn get_within_reach(&self, path: Query) -> Result<Value, Failure> {
+    /// Reads a path for the whole fleet. A caller without the right to that gets the answer for the session's
+    /// namespace.
+    pub(in crate::cli) async fn get_within_reach(&self, path: RequestPath) -> Result<Value, Failure> {
         match self.get(&path).await {
             Err(failure) if failure.is_forbidden() => {
                 self.get(&path.with("namespace", &self.namespace)).await
@@ -50,44 +59,52 @@ impl Session {
         }
     }
 
-    pub(in crate::cli) async fn post(&self, path: &Query, body: &Value) -> Result<Value, Failure> {
+    pub(in crate::cli) async fn post(&self, path: &RequestPath, body: &Value) -> Result<Value, Failure> {
         Ok(self.client.json(Ask::send(hyper::Method::POST, path.as_str(), body)).await?)
     }
 
-    pub(in crate::cli) async fn put(&self, path: &Query, body: &Value) -> Result<Value, Failure> {
+    pub(in crate::cli) async fn put(&self, path: &RequestPath, body: &Value) -> Result<Value, Failure> {
         Ok(self.client.json(Ask::send(hyper::Method::PUT, path.as_str(), body)).await?)
     }
 
-    pub(in crate::cli) async fn delete(&self, path: &Query) -> Result<Value, Failure> {
+    pub(in crate::cli) async fn delete(&self, path: &RequestPath) -> Result<Value, Failure> {
         Ok(self.client.json(Ask::delete(path.as_str())).await?)
     }
 
-    pub(in crate::cli) async fn merge_patch(&self, path: &Query, patch: &Value) -> Result<Value, Failure> {
+    pub(in crate::cli) async fn merge_patch(
+        &self,
+        path: &RequestPath,
+        patch: &Value,
+    ) -> Result<Value, Failure> {
         let media_type = "application/merge-patch+json";
         Ok(self.client.json(Ask::send_as(hyper::Method::PATCH, path.as_str(), media_type, patch)).await?)
     }
 
-    pub(in crate::cli) async fn json_patch(&self, path: &Query, patch: &Value) -> Result<Value, Failure> {
+    pub(in crate::cli) async fn json_patch(
+        &self,
+        path: &RequestPath,
+        patch: &Value,
+    ) -> Result<Value, Failure> {
         let media_type = "application/json-patch+json";
         Ok(self.client.json(Ask::send_as(hyper::Method::PATCH, path.as_str(), media_type, patch)).await?)
     }
 
-    pub(in crate::cli) async fn answer(&self, path: &Query) -> Result<Answer, Failure> {
+    pub(in crate::cli) async fn answer(&self, path: &RequestPath) -> Result<Answer, Failure> {
         Ok(self.client.answer(Ask::get(path.as_str())).await?)
     }
 
     /// Reads a whole collection, as a list or a table.
     ///
-    /// The request is paginated, so the node never buffers the response for a whole fleet. The result has the first
-    /// page's resource version, and a watch from that version reports every later change.
-    pub(in crate::cli) async fn list(&self, path: &Query, as_table: bool) -> Result<Value, Failure> {
+    /// The client reads it page by page, so a node never holds the answer for a whole fleet. The result carries the
+    /// first page's version. A watch from that version reports every later change.
+    pub(in crate::cli) async fn list(&self, path: &RequestPath, as_table: bool) -> Result<Value, Failure> {
         self.list_with(path, as_table, Some).await
     }
 
     /// Reads as [`Session::list`] does, and keeps of each item or row only what `keep` returns.
     pub(in crate::cli) async fn list_with(
         &self,
-        path: &Query,
+        path: &RequestPath,
         as_table: bool,
         mut keep: impl FnMut(Value) -> Option<Value>,
     ) -> Result<Value, Failure> {
@@ -111,7 +128,7 @@ impl Session {
     }
 
     /// Reads a resource; `None` if it does not exist.
-    pub(in crate::cli) async fn find(&self, path: &Query) -> Result<Option<Value>, Failure> {
+    pub(in crate::cli) async fn find(&self, path: &RequestPath) -> Result<Option<Value>, Failure> {
         match self.get(path).await {
             Ok(found) => Ok(Some(found)),
             Err(failure) if failure.is_not_found() => Ok(None),

@@ -2,9 +2,9 @@
 
 use driftless_api::{GROUP, GROUP_VERSION, SERVED, Served};
 use driftless_core::name::Kind;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
-use super::query::Query;
 use crate::cli::failure::Failure;
 
 /// A kind of resource, as the API serves it.
@@ -67,8 +67,8 @@ impl Resource {
     }
 
     /// Returns the path of one resource, or of the collection.
-    pub(in crate::cli) fn path(&self, namespace: Option<&str>, name: Option<&str>) -> Query {
-        let mut path = Query::new(self.root);
+    pub(in crate::cli) fn path(&self, namespace: Option<&str>, name: Option<&str>) -> RequestPath {
+        let mut path = RequestPath::new(self.root);
         if let Some(namespace) = namespace.filter(|_| self.namespaced) {
             path = path.segment("namespaces").segment(namespace);
         }

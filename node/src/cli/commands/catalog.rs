@@ -16,12 +16,12 @@ use driftless_content::release::PINNED;
 use driftless_content::{Digest, Hasher};
 use driftless_core::name::Kind;
 use driftless_format::size::human_size;
+use driftless_model::request::RequestPath;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Resource, parse_of_kind};
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
@@ -172,8 +172,8 @@ fn progress_bar(bytes: u64) -> ProgressBar {
     ProgressBar::new(bytes).with_style(style).with_finish(indicatif::ProgressFinish::AndClear)
 }
 
-fn content(session: &Session) -> Query {
-    Query::new("/v1/content").segment(&session.namespace)
+fn content(session: &Session) -> RequestPath {
+    RequestPath::new("/v1/content").segment(&session.namespace)
 }
 
 fn size(bytes: &Value) -> String {

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use driftless_api::entries::{EntryPage, KeyValue};
+use driftless_model::request::RequestPath;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::commands::history::automerge;
 use crate::cli::failure::Failure;
 use crate::cli::output::note::steers;
@@ -145,14 +145,14 @@ impl Entries {
 }
 
 impl EntrySite {
-    fn path(&self, session: &Session, root: &str, segments: &[&str]) -> Query {
+    fn path(&self, session: &Session, root: &str, segments: &[&str]) -> RequestPath {
         let name = self.site.strip_prefix("site/").unwrap_or(&self.site);
-        let site = Query::new(root).segment(&session.namespace).segment(name);
+        let site = RequestPath::new(root).segment(&session.namespace).segment(name);
         let path = segments.iter().fold(site, |path, segment| path.segment(segment));
         path.with_some("allowIncomplete", self.allow_incomplete.then_some("true"))
     }
 
-    fn entry_path(&self, session: &Session, key: &str) -> Result<Query, Failure> {
+    fn entry_path(&self, session: &Session, key: &str) -> Result<RequestPath, Failure> {
         if !key.contains('/') {
             return Err(Failure::Usage(format!("{key:?} is not SPACE/TABLE/KEY or SPACE/KEY")));
         }
@@ -160,7 +160,12 @@ impl EntrySite {
     }
 }
 
-async fn list(session: &Session, path: Query, output: &Output, no_headers: bool) -> Result<(), Failure> {
+async fn list(
+    session: &Session,
+    path: RequestPath,
+    output: &Output,
+    no_headers: bool,
+) -> Result<(), Failure> {
     let (mut entries, mut next) = (vec![], None);
     loop {
         let page: EntryPage = read(session, &path.clone().with_some("continue", next.as_deref())).await?;
@@ -185,7 +190,7 @@ async fn list(session: &Session, path: Query, output: &Output, no_headers: bool)
     print::out(&align(&header.into_iter().chain(entries.iter().map(row)).collect::<Vec<_>>()))
 }
 
-async fn get(session: &Session, path: &Query, output: &Output) -> Result<(), Failure> {
+async fn get(session: &Session, path: &RequestPath, output: &Output) -> Result<(), Failure> {
     let entry: KeyValue = read(session, path).await?;
     match output {
         Output::Table | Output::Wide => print::exact(&pretty_json(&entry.value)),
@@ -193,7 +198,7 @@ async fn get(session: &Session, path: &Query, output: &Output) -> Result<(), Fai
     }
 }
 
-async fn read<T: DeserializeOwned>(session: &Session, path: &Query) -> Result<T, Failure> {
+async fn read<T: DeserializeOwned>(session: &Session, path: &RequestPath) -> Result<T, Failure> {
     serde_json::from_value(session.get(path).await?)
         .map_err(|error| Failure::answer("entries", error.to_string()))
 }

@@ -18,11 +18,11 @@ use super::access::token::from_file;
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
 use crate::cli::client::kubeconfig;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::note::note;
 use crate::cli::output::print;
+use driftless_model::request::RequestPath;
 
 /// Default port of a node's HTTP API.
 const API_PORT: u16 = 7421;
@@ -125,7 +125,7 @@ impl SettingsFor {
             .ok_or_else(|| Failure::Usage(format!("--ttl: {:?} is not a duration such as 90d", self.ttl)))?;
         let user = pull_user(&session.namespace, self.site.as_ref().unwrap_or(&session.namespace));
         let request = json!({"user": user, "roles": [format!("viewer@{}", session.namespace)], "ttlSeconds": ttl_ms / 1_000});
-        let answer = session.post(&Query::new("/v1/tokens"), &request).await.inspect_err(|_| {
+        let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await.inspect_err(|_| {
             note("The client needs an access token. Run this at a hub as an administrator, or give one with --token.");
         })?;
         let until = answer["expires"]

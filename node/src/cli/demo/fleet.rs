@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use driftless_identity::{ADMIN_KUBECONFIG, NodeIdentity};
+use driftless_model::request::RequestPath;
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
@@ -12,7 +13,6 @@ use super::child::{Child, Ready};
 use super::plan::{Listed, Plan, Planned, Role};
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 
 /// Maximum number of edges that start concurrently.
@@ -213,7 +213,7 @@ async fn token(hub: &Planned, planned: &Planned) -> Result<String, Failure> {
             json!({"role": "edge", "site": site, "region": planned.region, "labels": labels})
         }
     };
-    let answer: Value = session.post(&Query::new("/v1/tokens"), &request).await?;
+    let answer: Value = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
     let token = answer["token"].as_str().map(str::to_owned);
     token.ok_or_else(|| Failure::answer("token create", "it has no token"))
 }

@@ -1,10 +1,10 @@
 //! Bulk reads: the current state of many resources, and the resources that match a selector.
 
+use driftless_model::request::RequestPath;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 
@@ -21,7 +21,7 @@ pub(in crate::cli) async fn present(
     session: &Session,
     targets: &[Target],
 ) -> Result<Vec<Option<Value>>, Failure> {
-    let path = Query::new("/v1/resources");
+    let path = RequestPath::new("/v1/resources");
     let answers = stream::iter(targets.chunks(TOGETHER_MAX)).map(async |targets| {
         let name = |(resource, namespace, name): &Target| {
             json!({"kind": resource.kind, "namespace": namespace, "name": name})

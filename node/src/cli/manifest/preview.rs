@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use driftless_core::name::Kind;
 use driftless_core::schema;
 use driftless_fleet::hubs::site_limit::{PERMIT, permit};
+use driftless_model::request::{Parameter, RequestPath};
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::{Parameter, Query};
 use crate::cli::client::resource_names::Resource;
 use crate::cli::commands::fleet::limit;
 use crate::cli::failure::Failure;
@@ -51,7 +51,7 @@ impl Planned {
         session: &Session,
         max_sites: Option<Parameter<'_>>,
     ) -> Result<Value, Failure> {
-        session.post(&Query::new("/v1/impact"), &self.question(session, max_sites)).await
+        session.post(&RequestPath::new("/v1/impact"), &self.question(session, max_sites)).await
     }
 
     fn question(&self, session: &Session, max_sites: Option<Parameter<'_>>) -> Value {
@@ -82,7 +82,7 @@ impl Planned {
         }
         let mut question = self.question(session, max_sites);
         question["check"] = json!(true);
-        session.post(&Query::new("/v1/impact"), &question).await.map(drop)
+        session.post(&RequestPath::new("/v1/impact"), &question).await.map(drop)
     }
 }
 

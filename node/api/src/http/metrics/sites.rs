@@ -4,6 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use driftless_control::error::StatusError;
+use driftless_control::read_model::presence;
+use driftless_control::read_model::resolved_site::{CONTENT_STATES, Resolved};
+use driftless_control::read_model::resolved_sites::every_site;
+use driftless_control::threads::blocking;
 use driftless_core::name::Kind;
 use driftless_fleet::drift;
 use driftless_fleet::rollout::Phase;
@@ -13,13 +18,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Api;
-use crate::fleet::presence;
-use crate::fleet::resolved_site::{CONTENT_STATES, Resolved};
-use crate::fleet::resolved_sites::every_site;
-use crate::fleet::rollouts;
 use crate::http::metric::{Metric, MetricKind};
-use crate::http::status_error::StatusError;
-use crate::threads::blocking;
+use crate::v1::rollouts;
 
 /// Label values for why a site does not run its desired configuration. Each site is counted under the first that
 /// applies.
@@ -90,7 +90,7 @@ pub(super) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let label = |name, (value, count): (&str, usize)| (vec![(name, value.to_owned())], count as f64);
     let gauge = |name, help, count: usize| Metric::one(name, help, MetricKind::Gauge, count as f64);
     let reasons = REASONS.map(|reason| (reason, counts.not_applied.get(reason).copied().unwrap_or_default()));
-    let open = rollouts::progress::open(api).await?;
+    let open = rollouts::open(api).await?;
     let in_phase = |phase| {
         label(
             "phase",

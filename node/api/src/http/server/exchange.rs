@@ -17,6 +17,7 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::{BoxError, Router};
+use driftless_control::error::StatusError;
 use hyper::Request;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::oneshot;
@@ -25,7 +26,6 @@ use tower_service::Service as _;
 
 use super::credential::{CredentialLapsed, RequestCredential};
 use crate::BODY_BYTES_MAX;
-use crate::http::status_error::StatusError;
 
 /// Maximum time spent draining the unread body of a request that has been answered.
 const REST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use driftless_control::kinds::SERVED;
 use driftless_identity::caller::Local;
 use serde_json::{Value, json};
 
 use super::{CORE, READS, ResourceAttributes, may};
-use crate::kubernetes::kinds::SERVED;
 use crate::{Caller, GROUP};
 
 /// Builds the status of a `SelfSubjectRulesReview`. `takes_writes` is false on a node whose key was revoked.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use driftless_control::read_model::resolved_site::Resolved;
+use driftless_control::resource_version::LAST_APPLIED;
 use driftless_core::document::{Conflict, DocumentState, Stamp, Stamped, is_of_nodes, view};
 use driftless_core::name::Document;
 use driftless_core::resolve::path::Path;
@@ -9,8 +11,6 @@ use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
 use crate::GROUP_VERSION;
-use crate::fleet::resolved_site::Resolved;
-use crate::kubernetes::resource_version::LAST_APPLIED;
 
 /// Maximum number of change events per resource. The newest are kept.
 const CHANGES_MAX: usize = 20;

@@ -10,20 +10,21 @@ use std::sync::atomic::Ordering;
 use axum::Json;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
+use driftless_control::feed::Feed;
+use driftless_control::feed::Subject;
+use driftless_control::feed::object::as_it_was;
+use driftless_control::feed::object::{Name, State, Written, text_of};
+use driftless_control::read_model::sites::statuses_of_page;
+use driftless_control::threads::blocking;
 use driftless_core::name::Kind;
 use driftless_core::replica::View;
 use serde_json::{Value, json};
 
 use super::{Continued, list_opening, shown_as_table};
 use crate::Api;
-use crate::fleet::sites::statuses_of_page;
-use crate::http::status_error::StatusError;
-use crate::kubernetes::feed::Feed;
-use crate::kubernetes::feed::object::{Name, State, Written, text_of};
-use crate::kubernetes::filter::{Filter, as_it_was};
-use crate::kubernetes::kinds::Subject;
+use crate::kubernetes::filter::Filter;
 use crate::kubernetes::table::RowObject;
-use crate::threads::blocking;
 
 /// Maximum number of documents of a kind for which a list populates a feed. A hub is designed for 10,000 sites.
 const FED_MAX: usize = 20_000;
@@ -117,7 +118,7 @@ fn as_table(api: &Api, feed: &Feed, metadata: Value, objects: Objects, rows: Row
             RowObject::None => Arc::unwrap_or_clone(view.resource),
             // `managedFields` would make up half of each row, and no table shows it.
             RowObject::Metadata => {
-                let mut resource = crate::metadata::shown_apart(&view.resource).0;
+                let mut resource = driftless_control::metadata::shown_apart(&view.resource).0;
                 resource["metadata"]["resourceVersion"] = json!(api.versions().format(view.version));
                 resource
             }

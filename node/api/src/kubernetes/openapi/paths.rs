@@ -3,11 +3,11 @@
 //! kubectl looks for `patch` with the parameters `dryRun` and `fieldValidation`, and uses `get` to find the schema for
 //! `explain`.
 
+use driftless_control::kinds::{SERVED, Served};
 use serde_json::{Map, Value, json};
 
 use super::{group_version_kind, list_name, schema_name};
 use crate::GROUP_VERSION;
-use crate::kubernetes::kinds::{SERVED, Served};
 
 /// Parameters of lists.
 const LISTS: &[(&str, &str)] = &[

@@ -5,8 +5,9 @@
 //! query parameter `dryRun`. The document holds only this information. Field numbers are those of gnostic's
 //! `OpenAPIv2.proto`.
 
+use driftless_control::kinds::SERVED;
+
 use crate::GROUP;
-use crate::kubernetes::kinds::SERVED;
 
 /// Returns the encoded document.
 pub(super) fn document() -> Vec<u8> {

@@ -3,11 +3,10 @@
 use std::cell::RefCell;
 use std::fmt;
 
+use driftless_control::error::StatusError;
 use driftless_format::yaml;
 use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
-
-use crate::http::status_error::StatusError;
 
 /// Media type of YAML bodies.
 pub(super) const YAML: &str = "application/yaml";

@@ -1,12 +1,12 @@
 //! Kubernetes write options: field manager, field validation, dry run and force.
 
 use axum::http::{HeaderMap, Uri, header};
+use driftless_control::error::{Cause, StatusError};
+use driftless_control::write::UnknownFields;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::http::request::{self, is_true};
-use crate::http::status_error::{Cause, StatusError};
-use crate::write::UnknownFields;
 
 /// Maximum length of a field manager's name, in bytes.
 const MANAGER_BYTES_MAX: usize = 128;

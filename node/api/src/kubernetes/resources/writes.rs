@@ -7,6 +7,15 @@ use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts as _, Path, Request};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
+use driftless_control::feed::Subject;
+use driftless_control::feed::object::as_it_was;
+use driftless_control::feed::{Need, after_write};
+use driftless_control::impact::{check_together, limits_in};
+use driftless_control::kinds::Served;
+use driftless_control::read_model::statuses::can_move;
+use driftless_control::write::blast_radius_limit::write_within;
+use driftless_control::write::{UnknownFields, Wish, WriteOutcome, WriteRequest, warnings};
 use driftless_core::name::{Document, Kind};
 use serde_json::{Value, json};
 use tracing::{Instrument as _, trace_span};
@@ -14,16 +23,10 @@ use tracing::{Instrument as _, trace_span};
 use super::body::{self, Parsed, YAML};
 use super::list_json;
 use super::options::{Options, check_deletion};
-use crate::fleet::statuses::can_move;
+use crate::http;
 use crate::http::request::{self, ListQuery, ResourcePath, Target, WriteQuery};
-use crate::http::status_error::StatusError;
-use crate::kubernetes::feed::{Need, after_write};
-use crate::kubernetes::filter::{Filter, as_it_was};
-use crate::kubernetes::kinds::Subject;
-use crate::resolution::impact::{check_together, limits_in};
-use crate::write::blast_radius_limit::write_within;
-use crate::write::{UnknownFields, Wish, WriteOutcome, WriteRequest, warnings};
-use crate::{Api, Caller, Served};
+use crate::kubernetes::filter::Filter;
+use crate::{Api, Caller};
 
 type Answer = Result<Response, StatusError>;
 
@@ -133,7 +136,8 @@ async fn creation(
         let is_generated =
             matches!(&wish, Wish::Create(resource) if !resource["metadata"]["generateName"].is_null());
         let fields = ["metadata.generateName", "metadata.name"].into_iter().skip(usize::from(!is_generated));
-        let cause = |name: &str| crate::Cause { field: name.to_owned(), message: field.clone() };
+        let cause =
+            |name: &str| driftless_control::error::Cause { field: name.to_owned(), message: field.clone() };
         StatusError::invalid(target.named(name), fields.map(cause).collect())
     })?;
     options.request(api, document, wish, caller, query).await
@@ -217,7 +221,7 @@ pub(crate) async fn delete(change: Change) -> Answer {
         },
     }));
     let said = warnings::of_resource(&document, &Value::Null, None, &outcome.warnings, None);
-    Ok(warnings::with(deleted.into_response(), &said))
+    Ok(http::warnings::with(deleted.into_response(), &said))
 }
 
 /// `DELETE` on a collection: deletes the resources that the selectors match, one at a time.
@@ -282,7 +286,7 @@ async fn answer(
     outcome: WriteOutcome,
     is_dry_run: bool,
     told: Vec<String>,
-    ignored: Option<request::WarningCode>,
+    ignored: Option<warnings::WarningCode>,
 ) -> Answer {
     let WriteOutcome { view, created, warnings, .. } = outcome;
     let after = after_write(api, &view, is_dry_run).instrument(trace_span!("answer")).await?;
@@ -291,7 +295,7 @@ async fn answer(
     said.extend(told);
     let code = if created { StatusCode::CREATED } else { StatusCode::OK };
     let answer = (code, [(header::CONTENT_TYPE, JSON)], after.text).into_response();
-    Ok(warnings::with(answer, &said))
+    Ok(http::warnings::with(answer, &said))
 }
 
 impl Options {
@@ -332,7 +336,7 @@ pub(crate) async fn new_write(
     caller: Caller,
     query: &WriteQuery,
 ) -> Result<WriteRequest, StatusError> {
-    let named = crate::http::status_error::named(&document);
+    let named = driftless_control::error::named(&document);
     Served::by_kind(document.kind()).may_be_written().map_err(|why| StatusError::forbidden(named, &why))?;
     if let Err(mut why) = caller.may_write_document(api.local(), &document) {
         if api.local().site.is_some() && !document.is_site_written() {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::super::verbs::two_hubs;
 use super::*;
+use crate::tests::verbs::two_hubs;
 
 const EVENTS: &str = "/api/v1/namespaces/acme/events";
 const BASE: &str = "/apis/driftless.dev/v1/namespaces/acme/profiles/store-base";

@@ -1,12 +1,12 @@
 //! Tests that the cache of resolved sites matches uncached resolution, at a cost proportional to the changes.
 
+use driftless_control::read_model::profile_status::{Published, reaches};
+use driftless_control::read_model::resolved_site::{Outcome, Resolved};
+use driftless_control::read_model::resolved_sites::every_site;
 use driftless_core::testing::random::{Random, seeds};
 use driftless_fleet::inputs::{NamespaceInputs, Pins, SiteFacts};
 
-use super::super::*;
-use crate::fleet::profile_status::{Published, reaches};
-use crate::fleet::resolved_site::{Outcome, Resolved};
-use crate::fleet::resolved_sites::every_site;
+use crate::tests::*;
 
 const ACME: &str = "/apis/driftless.dev/v1/namespaces/acme";
 const MERGE_PATCH: &str = "application/merge-patch+json";

@@ -1,10 +1,10 @@
 //! `auth` shows the caller's identity and rights at a node.
 
 use clap::{Args, Subcommand};
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, print, render_objects};
@@ -59,7 +59,7 @@ impl Whoami {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get(&Query::new("/v1/whoami")).await?;
+        let answer = session.get(&RequestPath::new("/v1/whoami")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
         }
@@ -92,7 +92,7 @@ impl CanI {
             "kind": "SelfSubjectAccessReview",
             "spec": spec,
         });
-        let path = Query::new("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews");
+        let path = RequestPath::new("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews");
         let answer = session.post(&path, &review).await?;
         let status = &answer["status"];
         let allowed = status["allowed"]

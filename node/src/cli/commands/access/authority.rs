@@ -7,11 +7,11 @@ use clap::Subcommand;
 use driftless_fleet::clock::now_ms;
 use driftless_format::limit::{self, FILE_BYTES_MAX};
 use driftless_identity::{NodeIdentity, SecretKey, SigningRequest};
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
@@ -77,7 +77,7 @@ impl Authority {
             Self::Export { file, remove } => export(&data_dir(global), &file, remove),
             Self::Import { file } => import(&data_dir(global), &file),
             Self::Request { file } => {
-                let request = Session::open(global)?.get(&Query::new("/v1/authority")).await?;
+                let request = Session::open(global)?.get(&RequestPath::new("/v1/authority")).await?;
                 write_request(&file, &request)
             }
             Self::Sign { request, answer, key, yes } => sign(&request, &answer, &key, yes),
@@ -90,7 +90,7 @@ impl Authority {
                         file = file.display()
                     )));
                 }
-                let answer = Session::open(global)?.post(&Query::new("/v1/authority"), &signed).await?;
+                let answer = Session::open(global)?.post(&RequestPath::new("/v1/authority"), &signed).await?;
                 let count = |name: &str| answer[name].as_u64().unwrap_or_default();
                 print::out(&format!(
                     "{} signed events taken, {} known already\n",

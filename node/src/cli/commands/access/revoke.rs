@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
@@ -64,7 +64,7 @@ impl Revoke {
         }
         if let Some(file) = &self.prepare {
             request["prepare"] = json!(true);
-            let answer = session.post(&Query::new("/v1/revoke"), &request).await?;
+            let answer = session.post(&RequestPath::new("/v1/revoke"), &request).await?;
             return super::authority::write_request(file, &answer["request"]);
         }
         let lines = revoke(session, &request).await?;
@@ -77,7 +77,7 @@ pub(in crate::cli::commands) async fn revoke(
     session: &Session,
     request: &Value,
 ) -> Result<Vec<String>, Failure> {
-    let answer = session.post(&Query::new("/v1/revoke"), request).await?;
+    let answer = session.post(&RequestPath::new("/v1/revoke"), request).await?;
     let line = |revoked: &Value| {
         let text = |name: &str| revoked[name].as_str().unwrap_or("?").to_owned();
         let stands = revoked["eventsThatStand"].as_u64().unwrap_or_default();

@@ -7,12 +7,12 @@ use driftless_fleet::clock::now_ms;
 use driftless_format::time::human_duration;
 use driftless_identity::Issued;
 use driftless_identity::caller::namespace_of_role;
+use driftless_model::request::RequestPath;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::pull_user::{self, pull_user};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
@@ -72,7 +72,7 @@ async fn revoke(session: &Session, name: &str, namespace: Option<&str>) -> Resul
     let qualified = qualified_pull_user(session, name, namespace).await?;
     let (mut known, mut scope) = (0, String::new());
     for user in std::iter::once(name).chain(qualified.as_deref()) {
-        let path = Query::new("/v1/access").segment(user).with_some("namespace", namespace);
+        let path = RequestPath::new("/v1/access").segment(user).with_some("namespace", namespace);
         let answer = session.delete(&path).await?;
         known += answer["credentials"].as_u64().unwrap_or_default();
         // A hub of an older release ignores the namespace, and omits it from its response.
@@ -100,7 +100,7 @@ async fn qualified_pull_user(
     if let Some(namespace) = namespace {
         return Ok(qualified(namespace));
     }
-    let listed = session.get(&Query::new("/v1/access")).await?;
+    let listed = session.get(&RequestPath::new("/v1/access")).await?;
     let known = Vec::<Issued>::deserialize(&listed["credentials"])
         .map_err(|error| Failure::answer("access list", error.to_string()))?;
     let (mut exact, mut all) = (BTreeSet::new(), BTreeSet::new());
@@ -125,7 +125,7 @@ impl List {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get_within_reach(Query::new("/v1/access")).await?;
+        let answer = session.get_within_reach(RequestPath::new("/v1/access")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
         }

@@ -8,10 +8,10 @@ use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
 use driftless_format::text;
 use driftless_format::time::{human_duration, parse_duration, rfc3339};
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
@@ -108,7 +108,7 @@ impl Token {
             Self::List(list) => list.run(session).await,
             Self::Revoke { id } => {
                 let named = from_file(&id)?;
-                let answer = session.delete(&Query::new("/v1/tokens").segment(&named)).await?;
+                let answer = session.delete(&RequestPath::new("/v1/tokens").segment(&named)).await?;
                 print::out(&format!("token {} revoked\n", answer["id"].as_str().unwrap_or(&id)))
             }
         }
@@ -136,7 +136,7 @@ impl Create {
     pub(in crate::cli::commands) async fn run(self, session: &Session) -> Result<(), Failure> {
         let request = self.request(&session.namespace)?;
         let Some(sites) = &self.sites else {
-            let answer = session.post(&Query::new("/v1/tokens"), &request).await?;
+            let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
             warn(&answer);
             let id = answer["id"].as_str().unwrap_or_default();
             crate::cli::output::note::note(&format!(
@@ -157,7 +157,7 @@ impl Create {
         for site in &names {
             let mut request = request.clone();
             request["site"] = json!(site);
-            let answer = session.post(&Query::new("/v1/tokens"), &request).await?;
+            let answer = session.post(&RequestPath::new("/v1/tokens"), &request).await?;
             warn(&answer);
             let path = directory.join(format!("{site}.token"));
             write_private(&path, &format!("{}\n", text_of(&answer)?))?;
@@ -280,7 +280,7 @@ impl List {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get_within_reach(Query::new("/v1/tokens")).await?;
+        let answer = session.get_within_reach(RequestPath::new("/v1/tokens")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, false)?);
         }

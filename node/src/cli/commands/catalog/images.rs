@@ -4,11 +4,11 @@ use std::io::Read;
 
 use driftless_content::oci::Descriptor;
 use driftless_content::{Digest, on_disk};
+use driftless_model::request::RequestPath;
 use indicatif::ProgressBar;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 
 /// Bytes that a command reads from a source at a time.
@@ -25,7 +25,7 @@ pub(in crate::cli::commands) trait Images: Send + Sync {
 /// Streams a blob from its source to the hub, which verifies its digest.
 pub(in crate::cli::commands) async fn pass(
     session: &Session,
-    path: &Query,
+    path: &RequestPath,
     digest: Digest,
     open: impl FnOnce() -> Result<Bytes, Failure> + Send + 'static,
     bar: ProgressBar,

@@ -9,6 +9,7 @@ use clap::Args;
 use driftless_cluster::{Content, Edge, Goal, Options, Pending, Report, kubernetes};
 use driftless_core::schema::names::check_dns_label;
 use driftless_format::yaml::INPUT_BYTES_MAX;
+use driftless_model::request::RequestPath;
 use serde::Deserialize as _;
 use serde_json::json;
 use tokio::sync::watch;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::settings;
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::{Ask, ClientError};
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
@@ -81,7 +81,7 @@ impl Cluster {
         let line = Arc::new(Line { session: watch::Sender::new(Arc::new(Session::open(&global)?)), global });
         let _lock = lock(&dir)?;
         if self.leave {
-            line.session().delete(&Query::new(ROUTE)).await?;
+            line.session().delete(&RequestPath::new(ROUTE)).await?;
             return print::out("this node no longer runs the cluster, which keeps its objects\n");
         }
         let mut options = Options::new(self.secrets_dir.unwrap_or_else(|| dir.join("secrets")));
@@ -125,7 +125,7 @@ impl Line {
         let (mut etag, mut alone_since) = (None, None);
         loop {
             let wait = format!("{}s", REPORT_EVERY.as_secs());
-            let path = Query::new(ROUTE).with("wait", &wait).with_some("have", etag.as_deref());
+            let path = RequestPath::new(ROUTE).with("wait", &wait).with_some("have", etag.as_deref());
             let answer = self.session().client.json(Ask::get(path.as_str())).await;
             let failure = match answer {
                 Ok(answer) => {
@@ -166,7 +166,7 @@ impl Line {
         let mut has_failed = false;
         loop {
             let report = news.borrow_and_update().clone();
-            let pause = match self.session().put(&Query::new(ROUTE), &json!(report)).await {
+            let pause = match self.session().put(&RequestPath::new(ROUTE), &json!(report)).await {
                 Ok(_) => {
                     has_failed = false;
                     reports.send_if_modified(|now| {

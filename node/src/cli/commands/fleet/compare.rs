@@ -2,11 +2,11 @@
 
 use clap::Args;
 use driftless_core::name::Kind;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::client::Ask;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::arguments::{ValueError, parse_assignment};
@@ -45,7 +45,7 @@ impl Values {
             Err(ValueError::NotAnAssignment { .. }) => (self.path, None),
             parsed => parsed.map(|(path, value)| (path, Some(value)))?,
         };
-        let query = Query::new("/v1/spread").with("path", &path).with("namespace", &session.namespace);
+        let query = RequestPath::new("/v1/spread").with("path", &path).with("namespace", &session.namespace);
         let mut answer = session.get(&query).await?;
         if let (Some(wanted), Some(values)) = (&wanted, answer["values"].as_array_mut()) {
             values.retain(|row| row.get("value") == Some(wanted));
@@ -124,7 +124,8 @@ impl Compare {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<bool, Failure> {
         let shown = async |site: &str| -> Result<(String, String), Failure> {
             let site = parse_of_kind(site, Kind::Site)?;
-            let query = Query::new("/v1/render").with("site", &site).with("namespace", &session.namespace);
+            let query =
+                RequestPath::new("/v1/render").with("site", &site).with("namespace", &session.namespace);
             let query = query.with("format", "json").with_some("active", self.active.then_some("true"));
             let config = session.client.json(Ask::get(query.as_str())).await?;
             let parts = serde_json::json!({"apps": config["apps"], "values": config["values"]});

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use driftless_core::name::Kind;
 use driftless_fleet::site_reports::{CLUSTER, COMPLIANT};
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use super::overrides::{Set, keys};
 use crate::cli::arguments::{Intent, Limit};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Resource, parse_of_kind};
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
@@ -182,8 +182,9 @@ async fn list(session: &Session, selector: Option<&str>) -> Result<Value, Failur
 /// Returns a site's compliance state, with the differences from its nodes' drift reports.
 async fn show(session: &Session, site: &str) -> Result<Value, Failure> {
     let name = parse_of_kind(site, Kind::Site)?;
-    let path =
-        |kind, name: &str| -> Query { Resource::of_kind(kind).path(Some(&session.namespace), Some(name)) };
+    let path = |kind, name: &str| -> RequestPath {
+        Resource::of_kind(kind).path(Some(&session.namespace), Some(name))
+    };
     let site = session.get(&path(Kind::Site, &name)).await?;
     let mut shown = verdict(&site);
     let mut lists = [("items", vec![]), ("past", vec![])];

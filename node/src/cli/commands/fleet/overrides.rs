@@ -9,11 +9,11 @@ use driftless_core::resolve::path::Path;
 use driftless_core::schema::objects::ObjectKey;
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
+use driftless_model::request::RequestPath;
 use serde_json::{Map, Value, json};
 
 use crate::cli::arguments::{Intent, Limit, Removal};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Resource, parse_of_kind};
 use crate::cli::commands::resources::delete::Delete;
 use crate::cli::commands::resources::get::{Get, Shown};
@@ -258,7 +258,7 @@ impl List {
         if let Some(site) = &self.site {
             let site = parse_of_kind(site, Kind::Site)?;
             let question = json!({"site": site, "namespace": session.namespace});
-            let answer = session.post(&Query::new("/v1/resolve"), &question).await?;
+            let answer = session.post(&RequestPath::new("/v1/resolve"), &question).await?;
             let applying = answer["overrides"].as_array().into_iter().flatten().filter_map(Value::as_str);
             names.extend(applying.map(str::to_owned));
             if names.len() == 1 {

@@ -3,10 +3,10 @@
 use clap::{Args, ValueEnum as _};
 use driftless_core::name::Kind;
 use driftless_format::config::Format;
+use driftless_model::request::RequestPath;
 
 use crate::cli::client::Ask;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
@@ -58,7 +58,7 @@ impl Render {
         }
         let site = parse_of_kind(&self.site, Kind::Site)?;
         let format = self.format.to_possible_value();
-        let path = Query::new("/v1/render")
+        let path = RequestPath::new("/v1/render")
             .with("site", &site)
             .with("namespace", &session.namespace)
             .with_some("format", format.as_ref().map(|format| format.get_name()))

@@ -2,11 +2,11 @@
 
 use clap::Args;
 use driftless_core::name::Kind;
+use driftless_model::request::RequestPath;
 use serde_json::json;
 
 use crate::cli::arguments::Files;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::read;
@@ -56,7 +56,7 @@ impl Resolve {
         if let Some(at) = self.at {
             body["at"] = json!(at);
         }
-        let answer = session.post(&Query::new("/v1/resolve"), &body).await?;
+        let answer = session.post(&RequestPath::new("/v1/resolve"), &body).await?;
         print::out_as(&output, &render_objects(&[answer], true, &output, false)?)
     }
 }

@@ -7,11 +7,11 @@ mod status;
 use clap::{Args, Subcommand};
 use driftless_core::name::Kind;
 use driftless_fleet::rollout::PROMOTED_ALL;
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Resource, parse_of_kind, parse_one};
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
@@ -190,11 +190,11 @@ fn subject(argument: &str) -> Result<Value, Failure> {
 }
 
 async fn progress(session: &Session, name: &str) -> Result<Value, Failure> {
-    session.get(&Query::new("/v1/rollouts").segment(&session.namespace).segment(name)).await
+    session.get(&RequestPath::new("/v1/rollouts").segment(&session.namespace).segment(name)).await
 }
 
 async fn own_hub(session: &Session) -> Result<Value, Failure> {
-    Ok(session.get(&Query::new("/v1/whoami")).await?["node"].take())
+    Ok(session.get(&RequestPath::new("/v1/whoami")).await?["node"].take())
 }
 
 fn is_under_way(phase: &str) -> bool {

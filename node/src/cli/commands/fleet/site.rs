@@ -4,10 +4,10 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use clap::Subcommand;
 use driftless_core::name::Kind;
+use driftless_model::request::RequestPath;
 use serde_json::json;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::commands::access::revoke::revoke;
 use crate::cli::commands::access::token::Create;
@@ -89,7 +89,7 @@ impl Site {
                 let request = json!({
                     "sites": names, "namespace": session.namespace, "online": online, "reason": reason,
                 });
-                let path = Query::new("/v1/decommission");
+                let path = RequestPath::new("/v1/decommission");
                 if dry_run {
                     let mut trial = request.clone();
                     trial["dryRun"] = json!(true);

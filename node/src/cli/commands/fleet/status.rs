@@ -4,10 +4,10 @@ use clap::Args;
 use driftless_fleet::clock::now_ms;
 use driftless_format::size::human_size;
 use driftless_format::time::{human_duration, rfc3339};
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::short::short;
 use crate::cli::output::{Output, print, render_objects};
@@ -31,7 +31,7 @@ impl Status {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.answer(&Query::new("/v1/status")).await?;
+        let answer = session.answer(&RequestPath::new("/v1/status")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer.value], true, &output, false)?);
         }

@@ -4,10 +4,10 @@ use clap::Args;
 use driftless_core::name::Kind;
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{human_duration, parse_rfc3339};
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Resource, parse_of_kind, parse_several};
 use crate::cli::failure::Failure;
 use crate::cli::output::short::short;
@@ -71,11 +71,11 @@ pub(in crate::cli::commands) fn change_path(
     root: &str,
     change: &[String],
     session: &Session,
-) -> Result<Query, Failure> {
+) -> Result<RequestPath, Failure> {
     if let [event] = change
         && is_event(event)
     {
-        return Ok(Query::new(root).segment(event));
+        return Ok(RequestPath::new(root).segment(event));
     }
     match parse_several(change)?.as_slice() {
         [(resource, name)] => Ok(resource_path(root, *resource, &session.namespace, name)),
@@ -89,8 +89,8 @@ pub(in crate::cli::commands) fn resource_path(
     resource: Resource,
     namespace: &str,
     name: &str,
-) -> Query {
-    let path = Query::new(root).segment(resource.plural);
+) -> RequestPath {
+    let path = RequestPath::new(root).segment(resource.plural);
     if resource.namespaced { path.segment(namespace).segment(name) } else { path.segment(name) }
 }
 

@@ -9,13 +9,13 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use clap::Args;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::cli::client::Client;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::{note, print};
 
@@ -73,7 +73,7 @@ impl Door {
     pub(in crate::cli) async fn open(session: &Session, port: u16) -> Result<Self, Failure> {
         let failed = |error| Failure::io("listen on", format!("port {port}"), error);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
-        let begun = session.post(&Query::new("/v1/session"), &Value::Null).await?;
+        let begun = session.post(&RequestPath::new("/v1/session"), &Value::Null).await?;
         let token = begun["token"].as_str().ok_or_else(|| Failure::answer("a sign-in", "it has no token"))?;
         let mut url = format!(
             "http://{}{}#session={token}",

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 use self::change::Stage;
 use super::trace::{is_event, resource_path};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Named, Resource, parse_named};
 use crate::cli::failure::Failure;
 use crate::cli::manifest::UNDER_WAY_MAX;
 use crate::cli::manifest::live::matching;
 use crate::cli::output::jsonpath::Template;
 use crate::cli::output::print;
+use driftless_model::request::RequestPath;
 
 /// Minimum interval between two checks. The command polls instead of watching, because some conditions change with time
 /// alone.
@@ -78,7 +78,7 @@ impl Wait {
                 )
             })?;
             for event in &self.names {
-                let path = Query::new(change::PATH).segment(event);
+                let path = RequestPath::new(change::PATH).segment(event);
                 self.change(session, path, stage, ends, format!("event/{event}"), &mut late).await?;
             }
         }
@@ -108,7 +108,7 @@ impl Wait {
     async fn change(
         &self,
         session: &Session,
-        path: Query,
+        path: RequestPath,
         stage: Stage,
         ends: Instant,
         reported: String,
@@ -158,7 +158,7 @@ impl Wait {
 /// Each round checks all remaining resources concurrently, and is followed by a pause at least as long as the round.
 async fn until(
     session: &Session,
-    mut open: Vec<(Query, String)>,
+    mut open: Vec<(RequestPath, String)>,
     goal: &Goal,
     ends: Instant,
 ) -> Result<Vec<String>, Failure> {
@@ -181,7 +181,7 @@ async fn until(
     }
 }
 
-async fn is_so(session: &Session, path: &Query, goal: &Goal) -> Result<bool, Failure> {
+async fn is_so(session: &Session, path: &RequestPath, goal: &Goal) -> Result<bool, Failure> {
     match (goal, session.find(path).await?) {
         (Goal::Delete, None) | (Goal::Create, Some(_)) => Ok(true),
         (Goal::Delete, Some(_)) | (Goal::Create, None) => Ok(false),

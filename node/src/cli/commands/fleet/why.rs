@@ -4,10 +4,10 @@ mod text;
 
 use clap::Args;
 use driftless_core::name::Kind;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::parse_of_kind;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, print, render_objects};
@@ -58,7 +58,7 @@ pub struct WhyNot {
 impl Why {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let site = parse_of_kind(&self.site, Kind::Site)?;
-        let path = Query::new("/v1/why").with("site", &site).with("namespace", &session.namespace);
+        let path = RequestPath::new("/v1/why").with("site", &site).with("namespace", &session.namespace);
         let path = path.with("path", &self.path).with_some("at", self.at.as_deref());
         show(session, path, self.output.as_deref(), text::why).await
     }
@@ -71,7 +71,7 @@ impl WhyNot {
         };
         let (site, profile) =
             parse(&self.profile, &self.site).or_else(|_| parse(&self.site, &self.profile))?;
-        let path = Query::new("/v1/why-not").with("site", &site).with("namespace", &session.namespace);
+        let path = RequestPath::new("/v1/why-not").with("site", &site).with("namespace", &session.namespace);
         let path = path.with("profile", &profile).with_some("at", self.at.as_deref());
         show(session, path, self.output.as_deref(), text::why_not).await
     }
@@ -79,7 +79,7 @@ impl WhyNot {
 
 async fn show(
     session: &Session,
-    path: Query,
+    path: RequestPath,
     output: Option<&str>,
     for_people: fn(&Value) -> String,
 ) -> Result<(), Failure> {

@@ -6,11 +6,11 @@ mod verify;
 
 use clap::{Args, Subcommand};
 use driftless_core::name::Kind;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use super::changes::{change, effect};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Named, Resource, parse_named, parse_of_kind};
 use crate::cli::failure::Failure;
 use crate::cli::output::short::short;
@@ -126,11 +126,11 @@ impl Audit {
         Ok(())
     }
 
-    fn query(&self, session: &Session) -> Result<Query, Failure> {
+    fn query(&self, session: &Session) -> Result<RequestPath, Failure> {
         let (kind, name) = self.about()?;
         let site = self.site.as_deref().map(|site| parse_of_kind(site, Kind::Site)).transpose()?;
         let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
-        Ok(Query::new("/v1/audit")
+        Ok(RequestPath::new("/v1/audit")
             .with_some("namespace", namespace)
             .with_some("kind", kind.map(|kind| kind.plural))
             .with_some("name", name.as_deref())

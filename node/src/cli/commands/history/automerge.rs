@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use driftless_model::request::RequestPath;
+
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 use crate::cli::whole_file::WholeFile;
@@ -14,7 +15,7 @@ const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 /// Downloads the export of `path` to a file, or to standard output if the file is `-`.
 pub(in crate::cli::commands) async fn save(
     session: &Session,
-    path: Query,
+    path: RequestPath,
     file: &Path,
 ) -> Result<(), Failure> {
     let mut download = session.client.download(path.with("format", "automerge").as_str()).await?;

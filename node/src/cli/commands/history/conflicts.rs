@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Resource, parse_several};
 use crate::cli::failure::Failure;
 use crate::cli::manifest::live::Target;
@@ -85,7 +85,8 @@ impl Conflicts {
 impl List {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
-        let answer = all(session, &Query::new("/v1/conflicts").with_some("namespace", namespace)).await?;
+        let answer =
+            all(session, &RequestPath::new("/v1/conflicts").with_some("namespace", namespace)).await?;
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
         if !output.wants_table() {
@@ -107,7 +108,7 @@ impl Show {
             return Err(Failure::Usage("show one resource at a time".to_owned()));
         };
         let namespace = resource.namespaced.then_some(session.namespace.as_str());
-        let path = Query::new("/v1/conflicts").with("kind", resource.kind).with("name", name);
+        let path = RequestPath::new("/v1/conflicts").with("kind", resource.kind).with("name", name);
         let answer = session.get(&path.with_some("namespace", namespace)).await?;
         let Some(item) = answer["items"].get(0) else {
             crate::cli::output::note::note(&format!("No conflicts in {}.", resource.reported(name)));
@@ -125,7 +126,7 @@ impl Show {
 impl Ack {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let (resource, name) = crate::cli::client::resource_names::parse_one(&self.name)?;
-        let path = Query::new("/v1/conflicts").with("kind", resource.kind).with("name", &name);
+        let path = RequestPath::new("/v1/conflicts").with("kind", resource.kind).with("name", &name);
         let namespace = resource.namespaced.then_some(session.namespace.as_str());
         let found = session.get(&path.with_some("namespace", namespace)).await?;
         let known: Vec<&str> = found["items"][0]["conflicts"]
@@ -166,11 +167,11 @@ pub(in crate::cli::commands) async fn confirm<P: AsRef<str>>(
         "paths": paths.iter().map(AsRef::as_ref).collect::<Vec<&str>>(),
         "reason": reason.unwrap_or_default(),
     });
-    session.post(&Query::new("/v1/conflicts/ack"), &body).await.map(|_| ())
+    session.post(&RequestPath::new("/v1/conflicts/ack"), &body).await.map(|_| ())
 }
 
 /// Reads all pages of a list of conflicts, and joins them.
-async fn all(session: &Session, query: &Query) -> Result<Value, Failure> {
+async fn all(session: &Session, query: &RequestPath) -> Result<Value, Failure> {
     let mut answer = session.get(query).await?;
     while let Some(next) = answer["continue"].as_str().map(str::to_owned) {
         let mut page = session.get(&query.clone().with("continue", &next)).await?;
@@ -194,7 +195,7 @@ pub(in crate::cli::commands) async fn lost_paths(
     let mut found = BTreeMap::new();
     for ((resource, namespace), of_kind) in &kinds {
         let one = of_kind.keys().next().filter(|_| of_kind.len() == 1);
-        let query = Query::new("/v1/conflicts")
+        let query = RequestPath::new("/v1/conflicts")
             .with("kind", resource.kind)
             .with_some("namespace", resource.namespaced.then_some(*namespace))
             .with_some("name", one.copied());

@@ -1,12 +1,13 @@
 //! `revert` undoes one event, or a whole command, by writing new events.
 
 use clap::Args;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use super::conflicts::lost;
 use crate::cli::arguments::Intent;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::{Query, batch};
+use crate::cli::client::query::batch;
 use crate::cli::commands::resources::diff::shown;
 use crate::cli::failure::Failure;
 use crate::cli::manifest::three_way::LAST_APPLIED;
@@ -53,7 +54,7 @@ impl Revert {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let path = self.intent.on(Query::new("/v1/revert").segment(&self.event));
+        let path = self.intent.on(RequestPath::new("/v1/revert").segment(&self.event));
         let path = path
             .with_some("force", self.force.then_some("true"))
             .with_some("maxSites", self.max_sites.as_deref());
@@ -77,9 +78,10 @@ impl Revert {
         self.tell(&answer)
     }
 
-    async fn run_all(&self, session: &Session, path: Query, output: &Output) -> Result<(), Failure> {
-        // An older hub ignores `all` and would revert only one resource, so detect that with a dry run first.
-        let trial = Query::new("/v1/revert").segment(&self.event).with("all", "true").with("dryRun", "All");
+    async fn run_all(&self, session: &Session, path: RequestPath, output: &Output) -> Result<(), Failure> {
+        // An older hub ignores `all`, and would revert one resource. Only its answer tells.
+        let trial =
+            RequestPath::new("/v1/revert").segment(&self.event).with("all", "true").with("dryRun", "All");
         if session.post(&trial.with_some("maxSites", self.max_sites.as_deref()), &Value::Null).await?["items"]
             .is_null()
         {

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use super::bundle_file::{self, Contents};
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
 
@@ -63,7 +63,7 @@ impl Bundle {
         match self {
             Self::Export { site, output, full } => {
                 let session = Session::open(global)?;
-                let query = Query::new("/v1/bundle").with_some("site", site.as_deref());
+                let query = RequestPath::new("/v1/bundle").with_some("site", site.as_deref());
                 let query = if site.is_some() { query.with("namespace", &session.namespace) } else { query };
                 let query = query.with_some("full", full.then_some("true"));
                 let download = session.client.download(query.as_str()).await?;
@@ -80,7 +80,7 @@ impl Bundle {
 }
 
 async fn import(session: &Session, file: &str) -> Result<u8, Failure> {
-    let query = Query::new("/v1/bundle");
+    let query = RequestPath::new("/v1/bundle");
     let answer = match file {
         "-" => session.client.upload(query.as_str(), tokio::io::stdin()).await?,
         path => {

@@ -5,11 +5,11 @@ use driftless_core::replica::{Config, Replica};
 use driftless_core::store::{DiskOptions, DiskStore, Rewriting, Space, Store as _};
 use driftless_daemon::new_boot;
 use driftless_identity::NodeIdentity;
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
@@ -37,7 +37,7 @@ impl Compact {
         let answer = if self.stopped {
             compact_stopped(global)?
         } else {
-            Session::open(global)?.post(&Query::new("/v1/compact"), &json!({})).await?
+            Session::open(global)?.post(&RequestPath::new("/v1/compact"), &json!({})).await?
         };
         let bytes = |when: &str, what: &str| answer[when][what].as_u64().unwrap_or_default();
         print::out(&format!(

@@ -3,10 +3,10 @@
 use clap::{Args, Subcommand};
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{human_duration, parse_duration};
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
@@ -74,7 +74,7 @@ impl Peers {
     async fn show(&self, session: &Session) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get(&Query::new("/v1/peers")).await?;
+        let answer = session.get(&RequestPath::new("/v1/peers")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
         }
@@ -109,14 +109,14 @@ async fn cut(session: &Session, name: Option<String>, duration: Option<String>) 
     if let Some(duration) = &duration {
         body["for"] = json!(duration);
     }
-    session.post(&Query::new("/v1/peers/cut"), &body).await?;
+    session.post(&RequestPath::new("/v1/peers/cut"), &body).await?;
     let until = duration.map_or_else(String::new, |duration| format!(" for {duration}"));
     print::out(&format!("{} cut{until}\n", shown(&peer)))
 }
 
 async fn heal(session: &Session, name: Option<String>) -> Result<(), Failure> {
     let peer = name.unwrap_or_else(|| "all".to_owned());
-    let answer = session.post(&Query::new("/v1/peers/heal"), &json!({"peer": peer})).await?;
+    let answer = session.post(&RequestPath::new("/v1/peers/heal"), &json!({"peer": peer})).await?;
     match answer["wasCut"].as_bool() {
         Some(false) if peer == "all" => {
             print::out("no peer was cut here; the node reconnects immediately\n")

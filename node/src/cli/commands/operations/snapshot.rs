@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use driftless_daemon::Restoration;
+use driftless_model::request::RequestPath;
 
 use super::bundle_file::{self, Contents};
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 
@@ -66,7 +66,7 @@ impl Snapshot {
         match self {
             Self::Save { file, with_keys } => {
                 let session = Session::open(global)?;
-                let query = Query::new("/v1/snapshot").with_some("keys", with_keys.then_some("true"));
+                let query = RequestPath::new("/v1/snapshot").with_some("keys", with_keys.then_some("true"));
                 let download = session.client.download(query.as_str()).await?;
                 let bytes = bundle_file::write(download, Some(&file), FILE_MODE).await?;
                 crate::cli::output::note::note(&format!("{bytes} bytes written to {}", file.display()));

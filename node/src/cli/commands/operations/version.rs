@@ -6,12 +6,12 @@ use clap::Args;
 use driftless_core::capability::Capabilities;
 use driftless_core::name::Kind;
 use driftless_fleet::hubs::capabilities::NodeVersion;
+use driftless_model::request::RequestPath;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
@@ -73,7 +73,7 @@ impl Version {
         let mut answer = json!({"clientVersion": client});
         if !self.client {
             let session = Session::open(global)?;
-            answer["serverVersion"] = session.get(&Query::new("/version")).await?;
+            answer["serverVersion"] = session.get(&RequestPath::new("/version")).await?;
             let server = BuildVersion::deserialize(&answer["serverVersion"]);
             show(server.map_err(|error| Failure::answer("the version", error.to_string()))?.lines("Server"))?;
             if self.nodes {

@@ -15,11 +15,11 @@ use driftless_content::registry::{folder_of, tags};
 use driftless_content::{Digest, on_disk};
 use driftless_format::size::{human_size, parse_size};
 use driftless_format::time::{human_duration, parse_duration};
+use driftless_model::request::RequestPath;
 use indicatif::ProgressBar;
 use serde_json::json;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::{Ask, ClientError};
 use crate::cli::commands::catalog::images::{Bytes, Images as _, pass};
 use crate::cli::commands::catalog::registry::Registry;
@@ -90,7 +90,7 @@ impl Mirror {
             std::fs::File::open(path)
                 .map_err(|error| Failure::io("read", path.display().to_string(), error))?;
         }
-        let namespace = Query::new("/v2").segment(&session.namespace);
+        let namespace = RequestPath::new("/v2").segment(&session.namespace);
         let at_hub =
             format!("{}/{}/{}", namespace.as_str(), folder_of(&reference.registry), reference.repository);
         loop {
@@ -119,7 +119,7 @@ impl Round<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
         // Check the caller's permission at the hub first, before using up any of the upstream's rate limit.
         self.session
-            .post(&Query::new("/v1/content").segment(&self.session.namespace), &json!({"digests": []}))
+            .post(&RequestPath::new("/v1/content").segment(&self.session.namespace), &json!({"digests": []}))
             .await?;
         let all = self.ask(Registry::tags).await?;
         let chosen: Vec<&String> = all.iter().filter(|tag| tags::is_chosen(&self.mirror.tags, tag)).collect();
@@ -242,12 +242,12 @@ impl Round<'_> {
         self.put(&path, media_type.unwrap_or_default(), text.into_bytes()).await.map(|()| true)
     }
 
-    async fn put(&self, path: &Query, media_type: &str, bytes: Vec<u8>) -> Result<(), Failure> {
+    async fn put(&self, path: &RequestPath, media_type: &str, bytes: Vec<u8>) -> Result<(), Failure> {
         let media_type = MANIFESTS.into_iter().find(|known| *known == media_type).unwrap_or_default();
         Ok(self.session.client.json(Ask::put(path.as_str(), media_type, bytes)).await.map(drop)?)
     }
 
-    async fn digest_at_hub(&self, path: &Query) -> Result<Option<Digest>, Failure> {
+    async fn digest_at_hub(&self, path: &RequestPath) -> Result<Option<Digest>, Failure> {
         match self.session.client.answer(Ask::head(path.as_str())).await.map_err(Failure::from) {
             Err(failure) if failure.is_not_found() => Ok(None),
             answer => Ok(answer?
@@ -262,8 +262,8 @@ impl Round<'_> {
         on_disk(move || question(&upstream)).await
     }
 
-    fn path(&self, what: &str, name: &str) -> Query {
-        let path = Query::new(&format!("{}/{what}/{name}", self.at_hub));
+    fn path(&self, what: &str, name: &str) -> RequestPath {
+        let path = RequestPath::new(&format!("{}/{what}/{name}", self.at_hub));
         path.with_some("pushed", (what == "manifests").then_some("true"))
     }
 }

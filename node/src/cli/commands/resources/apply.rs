@@ -4,11 +4,12 @@ use clap::Args;
 use driftless_core::json::pointer;
 use driftless_core::name::Kind;
 use driftless_core::replica::merge_patch;
+use driftless_model::request::{Parameter, RequestPath};
 use serde_json::Value;
 
 use crate::cli::arguments::{Files, Intent, Limit};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::{Parameter, Query, batch};
+use crate::cli::client::query::batch;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::commands::fleet::rollout::start::{Pace, keep_base};
 use crate::cli::commands::history::conflicts::{confirm, lost_paths};
@@ -247,7 +248,7 @@ async fn make(
     in_waves: bool,
 ) -> Result<(Applied, Vec<Value>), Failure> {
     let wanted = three_way::with_last_applied(&manifest.value);
-    let parameters = |query: Query| {
+    let parameters = |query: RequestPath| {
         let query = query.with_some("reason", how.reason).with_some("dryRun", how.dry_run);
         query.with_parameter(how.max_sites).with_some("batch", how.batch)
     };

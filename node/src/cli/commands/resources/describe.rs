@@ -3,10 +3,10 @@
 use clap::Args;
 use driftless_fleet::clock::now_ms;
 use driftless_format::time::{human_duration, parse_rfc3339};
+use driftless_model::request::RequestPath;
 use serde_json::{Map, Value};
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Named, Resource, parse_named};
 use crate::cli::commands::fleet::trace;
 use crate::cli::commands::history::{changes, conflicts};
@@ -70,7 +70,7 @@ async fn describe(session: &Session, resource: Resource, object: Value) -> Resul
     }
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-    let asked = Query::new("/v1/conflicts")
+    let asked = RequestPath::new("/v1/conflicts")
         .with("kind", resource.kind)
         .with("name", name)
         .with_some("namespace", Some(namespace));

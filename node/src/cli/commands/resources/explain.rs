@@ -4,10 +4,10 @@ mod markdown;
 
 use clap::Args;
 use driftless_api::schemas;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::Resource;
 use crate::cli::failure::Failure;
 use crate::cli::output::print;
@@ -58,7 +58,7 @@ impl ApiResources {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let mut lines = Vec::new();
         for path in ["/api/v1", "/apis/driftless.dev/v1"] {
-            let list = session.get(&Query::new(path)).await?;
+            let list = session.get(&RequestPath::new(path)).await?;
             let version = list["groupVersion"].as_str().unwrap_or_default().to_owned();
             let mut resources: Vec<Value> = list["resources"].as_array().cloned().unwrap_or_default();
             resources.sort_by_key(|resource| resource["name"].as_str().map(str::to_owned));
@@ -106,7 +106,7 @@ impl Explain {
         let path = self.path.as_deref().unwrap_or_default();
         let mut keys = path.split('.');
         let resource = Resource::parse(keys.next().unwrap_or_default())?;
-        let document = session.get(&Query::new("/openapi/v3/apis/driftless.dev/v1")).await?;
+        let document = session.get(&RequestPath::new("/openapi/v3/apis/driftless.dev/v1")).await?;
         let schemas = Schemas(&document["components"]["schemas"]);
         let mut schema = schemas
             .of_kind(resource.kind)

@@ -1,13 +1,13 @@
 //! `get` prints resources as a table, as JSON or YAML, or as selected fields.
 
 use clap::Args;
+use driftless_model::request::RequestPath;
 use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
 
 use super::watch;
 use crate::cli::client::Ask;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::client::resource_names::{Named, Resource, parse_named};
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{TableStyle, add_labels};
@@ -216,7 +216,7 @@ impl Get {
         }
     }
 
-    fn watched(&self, session: &Session, named: &Named) -> Query {
+    fn watched(&self, session: &Session, named: &Named) -> RequestPath {
         match named {
             Named::All(resource) => self.collection(session, *resource),
             Named::One(resource, name) => {
@@ -226,7 +226,7 @@ impl Get {
         }
     }
 
-    fn collection(&self, session: &Session, resource: Resource) -> Query {
+    fn collection(&self, session: &Session, resource: Resource) -> RequestPath {
         let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
         resource
             .path(namespace, None)
@@ -261,9 +261,8 @@ pub(in crate::cli::commands) fn hide_managed_fields(object: &mut Value) {
     }
 }
 
-/// Lists only the names of a kind's resources. Requests a table, whose first column is the name, because that is
-/// cheaper for the node than whole objects.
-async fn names(session: &Session, resource: Resource, path: Query) -> Result<Value, Failure> {
+/// Lists only the names of a kind. A table has them first, and costs the node less than whole objects.
+async fn names(session: &Session, resource: Resource, path: RequestPath) -> Result<Value, Failure> {
     let name = |mut row: Value| Some(row["cells"][0].take());
     let mut table = session.list_with(&path.with("includeObject", "None"), true, name).await?;
     let names = table["rows"].as_array_mut().into_iter().flatten();

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use driftless_model::request::RequestPath;
 use serde_json::{Value, json};
 
 use crate::cli::client::Ask;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::{TableStyle, add_labels, render_table};
 use crate::cli::output::{Output, print, render_answer, render_objects};
@@ -21,7 +21,7 @@ const FOLLOW_THE_CLOCK: [&str; 3] = ["Age", "Last-Seen", "As-Of"];
 /// Lists the selected resources, then prints their changes until the user stops the command.
 pub(in crate::cli::commands) async fn follow(
     session: &Session,
-    path: Query,
+    path: RequestPath,
     output: &Output,
     style: TableStyle,
     show_labels: bool,

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use driftless_core::capability::Capability;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::arguments::Global;
 use crate::cli::client::context::Session;
 use crate::cli::client::kubeconfig;
-use crate::cli::client::query::Query;
 use crate::cli::data_dir::data_dir;
 use crate::cli::failure::Failure;
 
@@ -49,11 +49,11 @@ pub(super) enum Look {
 }
 
 impl Look {
-    fn query(self) -> Query {
+    fn query(self) -> RequestPath {
         match self {
-            Self::Digests => Query::new("/v1/digest"),
-            Self::Held => Query::new("/v1/digest").with("held", "known"),
-            Self::Read => Query::new("/v1/digest").with("held", "read"),
+            Self::Digests => RequestPath::new("/v1/digest"),
+            Self::Held => RequestPath::new("/v1/digest").with("held", "known"),
+            Self::Read => RequestPath::new("/v1/digest").with("held", "read"),
         }
     }
 }
@@ -80,7 +80,7 @@ impl Node {
         let Some(session) = &self.session else {
             return Err(Failure::Refused("no credentials".to_owned()));
         };
-        let status = session.get(&Query::new("/v1/status")).await?;
+        let status = session.get(&RequestPath::new("/v1/status")).await?;
         let digest = session.get(&look.query()).await?;
         let scopes =
             digest["scopes"].as_object().ok_or_else(|| Failure::answer("digest", "it has no scopes"))?;

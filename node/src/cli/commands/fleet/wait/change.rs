@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::short::short;
 
@@ -42,7 +42,7 @@ impl Wait<'_> {
     pub(super) async fn until_there(
         &self,
         session: &Session,
-        path: Query,
+        path: RequestPath,
         reported: &str,
     ) -> Result<Option<String>, Failure> {
         let mut path = path.with_some("labelSelector", self.selector);
@@ -50,7 +50,7 @@ impl Wait<'_> {
         loop {
             let progress = session.get(&path).await?;
             let event = progress["event"].as_str().unwrap_or_default();
-            path = Query::new(PATH).segment(event).with_some("labelSelector", self.selector);
+            path = RequestPath::new(PATH).segment(event).with_some("labelSelector", self.selector);
             let standing = standing(&progress, self.stage);
             let done = reached(&progress, self.stage);
             let concerned = count(&progress, "interested");

@@ -1,10 +1,10 @@
 //! `audit refused` lists events and sessions that a node refused from its peers.
 
 use clap::Args;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
@@ -36,7 +36,7 @@ impl AuditRefused {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let answer = session.get(&Query::new("/v1/audit/refused")).await?;
+        let answer = session.get(&RequestPath::new("/v1/audit/refused")).await?;
         if !output.wants_table() {
             return print::out_as(&output, &render_objects(&[answer], true, &output, self.no_headers)?);
         }

@@ -1,11 +1,11 @@
 //! `audit verify` checks the events that a node stores for tampering.
 
 use clap::Args;
+use driftless_model::request::RequestPath;
 use serde_json::Value;
 
 use crate::cli::client::Ask;
 use crate::cli::client::context::Session;
-use crate::cli::client::query::Query;
 use crate::cli::failure::Failure;
 use crate::cli::output::table::align;
 use crate::cli::output::{Output, print, render_objects};
@@ -43,7 +43,7 @@ impl AuditVerify {
     pub(super) async fn run(self, session: &Session) -> Result<bool, Failure> {
         let output = Output::parse(self.output.as_deref().unwrap_or_default());
         let output = output.map_err(|error| Failure::Usage(error.to_string()))?;
-        let query = Query::new("/v1/audit/verify").with_some("prefix", self.prefix.as_deref());
+        let query = RequestPath::new("/v1/audit/verify").with_some("prefix", self.prefix.as_deref());
         let mut lines = session.client.lines(Ask::get(query.as_str())).await?;
         let mut findings = vec![];
         let mut events = None;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use driftless_core::json::canonical::same_value;
 use driftless_core::replica::merge_patch;
 use driftless_format::import::{Extras, Format, Options};
+use driftless_model::request::{Parameter, RequestPath};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::known::{HIERA_MANAGER, Known, Live};
 use crate::cli::client::context::Session;
-use crate::cli::client::query::{Parameter, Query};
 use crate::cli::client::resource_names::{Resource, of_manifest};
 use crate::cli::client::{Ask, ClientError};
 use crate::cli::failure::Failure;
@@ -89,8 +89,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Returns the API path for a write, with the reason, dry-run and batch parameters but without `--max-sites`.
-    pub(super) fn path(&self, resource: Resource, name: Option<&str>) -> Query {
+    /// Returns the path for a write, without a limit.
+    pub(super) fn path(&self, resource: Resource, name: Option<&str>) -> RequestPath {
         let path = resource.path(Some(&self.session.namespace), name);
         path.with_some("reason", self.reason)
             .with_some("dryRun", self.dry_run)
@@ -156,7 +156,7 @@ impl<'a> Sender<'a> {
         };
         // Hubs before 0.3.0 ignore `ignoreWarning`, so filter the warning by its text as well.
         let is_told = |warning: &str| !warning.contains("its selector matches no site");
-        let send = async |method, path: &Query, media_type, body: &Value| {
+        let send = async |method, path: &RequestPath, media_type, body: &Value| {
             let answer = session
                 .client
                 .answer_telling(Ask::send_as(method, path.as_str(), media_type, body), &is_told)

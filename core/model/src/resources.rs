@@ -1,0 +1,1 @@
+//! The spec and status of each kind.

@@ -1,0 +1,59 @@
+//! `/v1/access`: lists the users and service accounts that have credentials of the fleet, and revokes their access.
+
+use axum::Json;
+use axum::extract::{Extension, Path, State};
+use axum::http::Uri;
+use driftless_control::error::{Named, StatusError};
+use driftless_identity::caller::Right;
+
+use super::operations::Answer;
+use crate::http::request;
+use crate::{Api, Caller};
+
+/// Operation on the credentials of users and service accounts. The API forwards its JSON result unchanged.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PeopleOperation {
+    /// List every valid credential that this hub has issued or seen.
+    List,
+    /// Revoke every credential of a user or service account.
+    Revoke {
+        /// Name of the user or service account. `NAME@NAMESPACE` selects only the credentials with access to that
+        /// namespace.
+        name: String,
+        /// Name of the caller.
+        by: String,
+    },
+}
+
+/// `GET /v1/access[?namespace=NAMESPACE]`: with a namespace, only holders whose roles are all in it.
+pub(crate) async fn list(State(api): State<Api>, Extension(caller): Extension<Caller>, uri: Uri) -> Answer {
+    let namespace = request::namespace(&uri)?;
+    let named = Named { plural: "credentials", kind: "Credential", name: "" };
+    caller
+        .may_at_home(api.local(), Right::Administer, namespace.as_deref())
+        .map_err(|why| StatusError::forbidden(named, &why))?;
+    let mut answer = api.backend().people(PeopleOperation::List).await?;
+    if let (Some(namespace), Some(credentials)) = (namespace, answer["credentials"].as_array_mut()) {
+        let is_in = |role: &serde_json::Value| {
+            role.as_str().and_then(|role| role.split_once('@')).is_some_and(|(_, at)| at == namespace)
+        };
+        credentials.retain(|row| row["roles"].as_array().is_some_and(|roles| roles.iter().all(is_in)));
+    }
+    Ok(Json(answer))
+}
+
+/// `DELETE /v1/access/{name}[?namespace=NAMESPACE]`: with a namespace, users of that name in other namespaces keep
+/// their access.
+pub(crate) async fn revoke(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    uri: Uri,
+) -> Answer {
+    let name = match request::namespace(&uri)? {
+        Some(namespace) => format!("{name}@{namespace}"),
+        None => name,
+    };
+    let operation = PeopleOperation::Revoke { name, by: caller.name };
+    api.backend().people(operation).await.map(Json)
+}

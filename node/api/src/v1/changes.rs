@@ -1,0 +1,109 @@
+//! `GET /v1/changes?since=N` is a long poll for the documents that changed after a log position.
+//!
+//! The response lists only names, and clients fetch the documents that they need. `since` is the `position` of an
+//! earlier response, or the `resourceVersion` of a list. As with watches, versions from another replica are rejected.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Extension, State};
+use axum::http::Uri;
+use driftless_control::error::StatusError;
+use driftless_control::feed::changes::Expired;
+use driftless_control::feed::expired;
+use driftless_fleet::follower::Follower;
+use driftless_format::time::parse_duration;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::Api;
+use crate::http::request;
+use crate::http::server::Stop;
+
+/// Maximum duration of a long poll.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+/// Default duration of a long poll, in milliseconds.
+const WAIT_DEFAULT_MS: u64 = 30_000;
+/// Maximum number of changes per response.
+const CHANGES_MAX: usize = 1_000;
+
+#[derive(Deserialize)]
+struct ChangesQuery {
+    #[serde(default)]
+    since: String,
+    wait: Option<String>,
+    limit: Option<usize>,
+}
+
+/// Responds as soon as there are changes, or with an empty list when the long poll times out.
+pub(crate) async fn changes(
+    State(api): State<Api>,
+    stop: Option<Extension<Stop>>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let query: ChangesQuery = request::query(&uri)?;
+    let wait = wait(query.wait.as_deref(), WAIT_DEFAULT_MS)?;
+    let limit = query.limit.unwrap_or(CHANGES_MAX).clamp(1, CHANGES_MAX);
+    let since = match api.feeds().versions().parse(&query.since) {
+        Ok(Some(number)) => Some(api.feeds().position_of(number).ok_or_else(|| expired(Expired))?),
+        _ => api.versions().parse(&query.since)?,
+    };
+    let mut positions = api.backend().positions();
+    let since = since.unwrap_or(*positions.borrow());
+    if *positions.borrow() <= since {
+        let _permit = waiter(&api)?;
+        let grown = async { drop(positions.wait_for(|position| *position > since).await) };
+        wait_for(grown, wait, stop).await?;
+    }
+    let mut follower = Follower::after(since);
+    let read = api.read_briefly(move |held| (follower.changes(held, limit), follower.position()));
+    let (changes, last) = read.await?;
+    let changes = changes.map_err(|error| StatusError::expired(error.to_string()))?;
+    let entries: Vec<Value> = changes
+        .iter()
+        .map(|change| {
+            json!({
+                "kind": change.document.kind().name(),
+                "namespace": change.document.namespace(),
+                "name": change.document.name(),
+                "deleted": change.deleted,
+                "created": change.created,
+                "resourceVersion": api.versions().format(change.position),
+            })
+        })
+        .collect();
+    Ok(Json(json!({"changes": entries, "position": api.versions().format(last)})))
+}
+
+/// Waits until `change` completes, the client's timeout expires or the node stops. In each case the caller then
+/// responds with the current state.
+pub(crate) async fn wait_for(
+    news: impl Future<Output = ()>,
+    wait: Duration,
+    stop: Option<Extension<Stop>>,
+) -> Result<(), StatusError> {
+    let mut stop = stop.map(|Extension(stop)| stop);
+    tokio::select! {
+        () = news => {}
+        () = tokio::time::sleep(wait) => {}
+        () = Stop::stopped(&mut stop) => {}
+    }
+    Stop::check(stop.as_ref())
+}
+
+/// Parses the client's timeout.
+pub(crate) fn wait(text: Option<&str>, default_ms: u64) -> Result<Duration, StatusError> {
+    let ms = match text {
+        None => default_ms,
+        Some(text) => parse_duration(text)
+            .ok_or_else(|| StatusError::bad_request(format!("wait: {text:?} is not a duration such as 60s")))?,
+    };
+    Ok(Duration::from_millis(ms).min(WAIT_MAX))
+}
+
+/// Acquires a permit for a watch or long poll, or fails with 429.
+pub(crate) fn waiter(api: &Api) -> Result<tokio::sync::OwnedSemaphorePermit, StatusError> {
+    std::sync::Arc::clone(&api.0.waiters)
+        .try_acquire_owned()
+        .map_err(|_| StatusError::too_many_requests("this node serves 1024 watches and long polls at a time"))
+}

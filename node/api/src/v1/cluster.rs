@@ -1,0 +1,141 @@
+//! `/v1/cluster`: the channel between an edge and the `driftless cluster` process that reconciles its site's Kubernetes
+//! cluster.
+//!
+//! `GET` returns the desired cluster state (`goal`), with long polling as in `/v1/config`. `PUT` submits a report,
+//! which also serves as a heartbeat. The first report makes the edge maintain a desired cluster state, and `DELETE`
+//! stops that.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use axum::http::{HeaderMap, Uri};
+use driftless_control::authorization::check_reading_site;
+use driftless_control::error::StatusError;
+use driftless_control::error::named;
+use driftless_core::name::{Document, Kind};
+use driftless_fleet::site_reports::cluster::{Drifted, Report};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::http::request;
+use crate::http::server::Stop;
+use crate::v1::changes::{wait, wait_for, waiter};
+use crate::{Api, Caller};
+
+/// Maximum number of drift restorations queued for the edge's applier. The oldest are dropped.
+const RESTORED_MAX: usize = 1_024;
+
+/// State that an edge's API and applier share about the site's cluster.
+#[derive(Debug, Default)]
+pub struct ClusterLine {
+    /// Desired cluster state, as JSON.
+    pub goal: watch::Sender<Option<Arc<Value>>>,
+    /// Latest reports from the `driftless cluster` process. An unchanged report notifies no receiver.
+    pub heard: watch::Sender<Heard>,
+}
+
+/// What the `driftless cluster` process has reported since the edge started.
+#[derive(Debug, Default)]
+pub struct Heard {
+    /// Whether this node manages a cluster.
+    pub is_used: bool,
+    /// The last report, without its `restored` list.
+    pub report: Option<Arc<Report>>,
+    /// Time at which the last report arrived.
+    pub at: Option<Instant>,
+    /// Drift restorations that the applier has not consumed yet.
+    pub restored: Vec<Drifted>,
+}
+
+#[derive(Deserialize)]
+struct Question {
+    wait: Option<String>,
+    /// `etag` of the desired cluster state that the client already has, or `none`.
+    have: Option<String>,
+}
+
+/// Serves the desired cluster state as `{etag, goal}`. `goal` is null until the site has one, and omitted if the client
+/// already has it.
+pub(crate) async fn goal(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    stop: Option<Extension<Stop>>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let question: Question = request::query(&uri)?;
+    let wait = wait(question.wait.as_deref(), 0)?;
+    let (line, site) = line(&api, Kind::Site)?;
+    check_reading_site(&api, &caller, &site)?;
+    let mut goals = line.goal.subscribe();
+    let is_news = |goal: &Option<Arc<Value>>| question.have != Some(etag(goal));
+    if !wait.is_zero() && !is_news(&goals.borrow()) {
+        let _permit = waiter(&api)?;
+        wait_for(async { drop(goals.wait_for(is_news).await) }, wait, stop).await?;
+    }
+    let goal = goals.borrow().clone();
+    Ok(Json(if is_news(&goal) {
+        json!({"etag": etag(&goal), "goal": goal})
+    } else {
+        json!({"etag": question.have})
+    }))
+}
+
+/// Accepts a report from the `driftless cluster` process.
+pub(crate) async fn report(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Value>, StatusError> {
+    let line = writable_line(&api, &caller)?;
+    let mut report: Report =
+        serde_json::from_value(request::json(&headers, body).await?).map_err(|error| {
+            StatusError::bad_request(format!("expected a report of driftless cluster: {error}"))
+        })?;
+    let mut restored = std::mem::take(&mut report.restored);
+    line.heard.send_if_modified(|heard| {
+        let was_silent = heard.at.replace(Instant::now()).is_none();
+        let is_news = was_silent || !restored.is_empty() || heard.report.as_deref() != Some(&report);
+        heard.is_used = true;
+        heard.report = Some(Arc::new(report));
+        heard.restored.append(&mut restored);
+        heard.restored.drain(..heard.restored.len().saturating_sub(RESTORED_MAX));
+        is_news
+    });
+    Ok(Json(json!({})))
+}
+
+/// Makes the edge stop managing the cluster. The cluster's objects are left in place.
+pub(crate) async fn leave(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<Value>, StatusError> {
+    writable_line(&api, &caller)?.heard.send_replace(Heard::default());
+    Ok(Json(json!({})))
+}
+
+fn writable_line<'a>(api: &'a Api, caller: &Caller) -> Result<&'a ClusterLine, StatusError> {
+    let (line, status) = line(api, Kind::SiteStatus)?;
+    caller
+        .may_write_document(api.local(), &status)
+        .map_err(|why| StatusError::forbidden(named(&status), &why))?;
+    Ok(line)
+}
+
+/// Returns the cluster channel, and the document of `kind` named after the edge's site. Fails on a hub.
+fn line(api: &Api, kind: Kind) -> Result<(&ClusterLine, Document), StatusError> {
+    let own =
+        api.local().site.as_ref().and_then(|(namespace, site)| Document::new(kind, namespace, site).ok());
+    api.backend().cluster().zip(own).ok_or_else(|| {
+        StatusError::bad_request("this node is a hub and runs no cluster; use the data directory of an edge")
+    })
+}
+
+fn etag(goal: &Option<Arc<Value>>) -> String {
+    goal.as_ref()
+        .map_or("none".to_owned(), |goal| blake3::hash(goal.to_string().as_bytes()).to_hex().to_string())
+}

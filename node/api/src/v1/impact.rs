@@ -1,0 +1,128 @@
+//! `POST /v1/impact` returns the sites whose configuration a planned change would affect, and how.
+
+use crate::http::request;
+use crate::{Api, Caller};
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use axum::http::HeaderMap;
+use driftless_control::authorization::{check_reading, check_reading_site};
+use driftless_control::error::StatusError;
+use driftless_control::impact::{Comparison, Planned, Tally, check_together, limits_in};
+use driftless_control::threads::blocking;
+use driftless_control::write::planned_resources;
+use driftless_control::write::site_limits::MaxSites;
+use driftless_core::name::{Document, Kind};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Maximum number of resources in one question.
+const RESOURCES_MAX: usize = 20_000;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Question {
+    /// Default namespace of the resources.
+    namespace: Option<String>,
+    /// Planned resources, in full.
+    #[serde(default)]
+    apply: Vec<Value>,
+    /// Planned deletions: kind, namespace and name.
+    #[serde(default)]
+    delete: Vec<Value>,
+    /// Maximum number of changed sites, above which the node refuses the question.
+    max_sites: Option<String>,
+    /// Number of changed sites that passes the limit of a namespace.
+    permit_sites: Option<String>,
+    /// Whether the client only asks if it may make these changes. The limits of namespaces then count too.
+    #[serde(default)]
+    check: bool,
+}
+
+/// Answers with the blast radius.
+pub(crate) async fn of_question(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Value>, StatusError> {
+    let (body, _turn) = request::large_json(&api, &headers, body).await?;
+    let question: Question = serde_json::from_value(body).map_err(|error| {
+        StatusError::bad_request(format!("expected {{apply, delete, namespace}}: {error}"))
+    })?;
+    if question.apply.len() + question.delete.len() > RESOURCES_MAX {
+        return Err(StatusError::bad_request(format!("one request takes at most {RESOURCES_MAX} resources")));
+    }
+    let max_sites = MaxSites::parse(question.max_sites.as_deref(), question.permit_sites.as_deref())?;
+    let namespace = question.namespace.filter(|namespace| !namespace.is_empty());
+    let namespace = namespace.unwrap_or_else(|| api.local().namespace.clone());
+    let mut planned: BTreeMap<String, Vec<Planned>> = BTreeMap::new();
+    let apply = question.apply.into_iter();
+    let apply = apply.map(|resource| Ok((document_of(&namespace, &resource)?, resource)));
+    let apply: Vec<(Document, Value)> = apply.collect::<Result<_, StatusError>>()?;
+    let delete = question.delete.iter().map(|name| document_of(&namespace, name));
+    let delete = delete.collect::<Result<Vec<_>, _>>()?;
+    // The answer reveals current values, so the caller must be allowed to read them.
+    for document in apply.iter().map(|(document, _)| document).chain(&delete) {
+        match document.kind() {
+            Kind::Site => check_reading_site(&api, &caller, document)?,
+            _ => check_reading(&api, &caller, document)?,
+        }
+    }
+    for (document, resource) in planned_resources(&api, apply).await? {
+        planned.entry(document.namespace().to_owned()).or_default().push((document, Some(resource)));
+    }
+    for document in delete {
+        planned.entry(document.namespace().to_owned()).or_default().push((document, None));
+    }
+    if question.check && caller.site.is_none() {
+        let mut limited = false;
+        for (namespace, planned) in &planned {
+            let limits = limits_in(&api, namespace, max_sites).await?;
+            if limits.of_namespace.is_some() {
+                check_together(&api, namespace, planned.clone(), limits).await?;
+                limited = true;
+            }
+        }
+        if matches!(max_sites, None | Some(MaxSites::Permit(_))) || (limited && planned.len() == 1) {
+            return Ok(Json(json!({})));
+        }
+    }
+    let mut tally = Tally::default();
+    let mut sites = 0;
+    for (namespace, planned) in planned {
+        let mut change = Comparison::collect(&api, &namespace, planned).await?;
+        // A caller that belongs to another site sees only the changes there.
+        if caller.site.is_some() {
+            let may_see = |(site, _): &(&Document, _)| caller.may_see(api.local(), &site.scope()).is_ok();
+            let facts = change.facts.iter().filter(may_see);
+            change.facts = Arc::new(facts.map(|(site, facts)| (site.clone(), Arc::clone(facts))).collect());
+        }
+        sites += change.sites_total();
+        let api = api.clone();
+        tally = blocking(move || change.tally(&api, tally)).await?;
+    }
+    max_sites.map_or(Ok(()), |max| max.check(tally.changed(), sites, &tally.first()))?;
+    Ok(Json(tally.to_json(sites)))
+}
+
+/// Returns the document of a resource, or of an entry that names one.
+fn document_of(namespace: &str, resource: &Value) -> Result<Document, StatusError> {
+    let text = |pointers: &[&str]| {
+        let found = pointers.iter().find_map(|pointer| resource.pointer(pointer)?.as_str());
+        found.filter(|text| !text.is_empty())
+    };
+    let refused = |error: &dyn std::fmt::Display| {
+        StatusError::bad_request(format!("the effect of the change cannot be computed: {error}"))
+    };
+    let kind: Kind = text(&["/kind"]).unwrap_or_default().parse().map_err(|error| refused(&error))?;
+    let namespace = if kind.is_fleet_wide() {
+        ""
+    } else {
+        text(&["/metadata/namespace", "/namespace"]).unwrap_or(namespace)
+    };
+    let name = text(&["/metadata/name", "/name"]).unwrap_or_default();
+    Document::new(kind, namespace, name).map_err(|error| refused(&error))
+}

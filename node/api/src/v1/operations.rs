@@ -1,0 +1,159 @@
+//! Administrative endpoints of the node: status, peers, cutting links, compaction and revocation.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use axum::http::HeaderMap;
+use driftless_control::error::StatusError;
+use driftless_format::time::parse_duration;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::http::gate::Vouched;
+use crate::http::request;
+use crate::{Api, Caller, Operation, Voucher};
+
+pub(crate) type Answer = Result<Json<Value>, StatusError>;
+
+/// `GET /v1/whoami`.
+pub(crate) async fn whoami(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Json<Value> {
+    let may_write = caller.may_write(api.local());
+    Json(json!({
+        "name": caller.name,
+        "roles": caller.roles,
+        "mayWrite": may_write.is_ok(),
+        "why": may_write.err(),
+        "node": api.local().node,
+        "fleet": api.local().fleet.to_string(),
+    }))
+}
+
+/// `GET /v1/peers`.
+pub(crate) async fn peers(State(api): State<Api>) -> Answer {
+    operate(&api, Operation::Peers).await
+}
+
+/// `GET /v1/audit/refused`.
+pub(crate) async fn refused(State(api): State<Api>) -> Answer {
+    operate(&api, Operation::Refused).await
+}
+
+/// `POST /v1/peers/cut`: `{"peer": NAME | "all", "for": "10m"}`.
+pub(crate) async fn cut(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Answer {
+    let link: Link = link(&headers, body).await?;
+    let for_ms = link.duration.as_deref().map(|text| {
+        parse_duration(text)
+            .ok_or_else(|| StatusError::bad_request(format!("for: {text:?} is not a duration such as 10m")))
+    });
+    operate(&api, Operation::Cut { peer: link.peer(), for_ms: for_ms.transpose()?, by: caller.name }).await
+}
+
+/// `POST /v1/peers/heal`: `{"peer": NAME | "all"}`.
+pub(crate) async fn heal(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Answer {
+    let link = link(&headers, body).await?;
+    operate(&api, Operation::Heal { peer: link.peer(), by: caller.name }).await
+}
+
+/// `POST /v1/compact`: responds with the contents and size of the store before and after compaction.
+pub(crate) async fn compact(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Answer {
+    operate(&api, Operation::Compact { by: caller.name }).await
+}
+
+/// `POST /v1/revoke`.
+pub(crate) async fn revoke(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Extension(vouched): Extension<Vouched>,
+    headers: HeaderMap,
+    body: Body,
+) -> Answer {
+    let request = request::json(&headers, body).await?;
+    // A prepared revocation has no effect until the holder of the authority's key signs it.
+    if request["prepare"] != true {
+        check_authority(&api, &vouched, &caller)?;
+    }
+    operate(&api, Operation::Revoke { request, by: caller.name }).await
+}
+
+/// `POST /v1/decommission`.
+pub(crate) async fn decommission(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Extension(vouched): Extension<Vouched>,
+    headers: HeaderMap,
+    body: Body,
+) -> Answer {
+    let request = request::json(&headers, body).await?;
+    check_authority(&api, &vouched, &caller)?;
+    operate(&api, Operation::Decommission { request, by: caller.name }).await
+}
+
+/// `GET /v1/authority`: returns the events on this node that await a signature by the fleet's authority.
+pub(crate) async fn unsigned(State(api): State<Api>, Extension(caller): Extension<Caller>) -> Answer {
+    operate(&api, Operation::Unsigned { by: caller.name }).await
+}
+
+/// `POST /v1/authority`: imports events that the authority signed elsewhere.
+pub(crate) async fn signed(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Answer {
+    let answer = request::json(&headers, body).await?;
+    operate(&api, Operation::Signed { answer, by: caller.name }).await
+}
+
+/// Rejects a caller whose credential another hub issued, if this hub holds the authority's key and would sign with it.
+///
+/// Any hub can issue credentials with any name and role, so accepting them here would give every hub the power of the
+/// authority's key.
+pub(crate) fn check_authority(api: &Api, vouched: &Vouched, caller: &Caller) -> Result<(), StatusError> {
+    let signs = api.backend().identity().is_some_and(|identity| identity.authority.is_some());
+    if !signs || vouched.by(api) >= Voucher::Here {
+        return Ok(());
+    }
+    let node = &api.local().node;
+    Err(StatusError::forbidden_path(
+        "the fleet's authority",
+        &format!(
+            "it signs only for people with credentials of {node}, and another hub issued those of {}: use \
+             the admin.kubeconfig of {node}'s data directory, or make credentials there (`driftless \
+             kubeconfig --user NAME --role admin`)",
+            caller.name
+        ),
+    ))
+}
+
+pub(crate) async fn operate(api: &Api, operation: Operation) -> Answer {
+    api.backend().operate(operation).await.map(Json)
+}
+
+#[derive(Deserialize)]
+struct Link {
+    peer: String,
+    #[serde(rename = "for")]
+    duration: Option<String>,
+}
+
+impl Link {
+    fn peer(&self) -> Option<String> {
+        (self.peer != "all").then(|| self.peer.clone())
+    }
+}
+
+async fn link(headers: &HeaderMap, body: Body) -> Result<Link, StatusError> {
+    let value = request::json(headers, body).await?;
+    serde_json::from_value(value)
+        .map_err(|error| StatusError::bad_request(format!("expected {{\"peer\": NAME or \"all\"}}: {error}")))
+}

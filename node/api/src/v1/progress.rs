@@ -1,0 +1,373 @@
+//! `GET /v1/progress` reports how far recent changes have propagated, using all reachable hubs.
+//!
+//! A change is one write to a document of a kind that operators manage. The node tracks the newest [`RECENT_MAX`];
+//! after a restart it starts with the last change of that many documents.
+//!
+//! A change counts as durable at a site once a hub knows that the site has stored it, and as applied when the site also
+//! reports that it runs its desired configuration. Sites that only an unreachable hub could report on count as unknown,
+//! never as done.
+
+pub(crate) mod activity;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use axum::Json;
+use axum::extract::{Extension, Path, State};
+use axum::http::Uri;
+use driftless_control::documents::readable;
+use driftless_control::error::StatusError;
+use driftless_control::read_model::resolved_sites::every_site;
+use driftless_control::recent_changes::RECENT_MAX;
+use driftless_control::selection::Selection;
+use driftless_control::selector::LabelSelector;
+use driftless_control::trace::{ChangeName, find_readable};
+use driftless_core::event::Event;
+use driftless_core::name::{Kind, Scope, ScopeKind};
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use driftless_format::time::rfc3339;
+use driftless_sync::proto::{Bits, EventPlace};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::http::metric::{Metric, MetricKind};
+use crate::http::request;
+use crate::{Api, Caller};
+
+/// Default number of changes in an answer.
+const SHOWN: usize = 10;
+/// Time for which the progress of recent changes is cached, in milliseconds.
+const KEPT_MS: u64 = 1_000;
+/// The last count of the newest changes, with the time at which it was made.
+pub(crate) type CachedProgress = Option<(u64, Arc<Vec<Progress>>)>;
+
+/// Propagation progress of one change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Progress {
+    event: Arc<Event>,
+    /// Site counts by region. The empty name is the total over all regions.
+    regions: BTreeMap<String, Count>,
+    /// Hubs that did not respond.
+    silent: Vec<String>,
+}
+
+/// Numbers of sites at each stage of a change's propagation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct Count {
+    interested: usize,
+    durable: usize,
+    applied: usize,
+    unknown: usize,
+}
+
+#[derive(Deserialize)]
+struct RecentQuery {
+    limit: Option<usize>,
+}
+
+/// `GET /v1/progress`: `{changes: […]}`, newest first.
+pub(crate) async fn recent(State(api): State<Api>, uri: Uri) -> Result<Json<Value>, StatusError> {
+    let query: RecentQuery = request::query(&uri)?;
+    let changes = api.progress(query.limit.unwrap_or(SHOWN)).await?;
+    Ok(Json(json!({"node": api.local().node, "asOf": rfc3339(api.now_ms()), "changes": changes})))
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[derive(Default)]
+struct OneQuery {
+    label_selector: String,
+}
+
+/// `GET /v1/progress/{event}`.
+pub(crate) async fn of_event(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Path(event): Path<String>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    one(&api, &caller, &ChangeName::Event(event), &uri).await
+}
+
+/// `GET /v1/progress/{kind}/{name}`.
+pub(crate) async fn of_fleet_wide(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Path((kind, name)): Path<(String, String)>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let document = readable(&api, &caller, &kind, None, &name)?;
+    one(&api, &caller, &ChangeName::Last(document), &uri).await
+}
+
+/// `GET /v1/progress/{kind}/{namespace}/{name}`.
+pub(crate) async fn of_namespaced(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Path((kind, namespace, name)): Path<(String, String, String)>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let document = readable(&api, &caller, &kind, Some(&namespace), &name)?;
+    one(&api, &caller, &ChangeName::Last(document), &uri).await
+}
+
+async fn one(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Result<Json<Value>, StatusError> {
+    let query: OneQuery = request::query(uri)?;
+    let selector = LabelSelector::parse(&query.label_selector);
+    let selector = selector.map_err(|error| StatusError::bad_request(error.to_string()))?;
+    let event = find_readable(api, caller, change).await?.event;
+    let progress = count(api, vec![event], &selector).await?;
+    Ok(Json(progress.first().map_or(Value::Null, |progress| progress.to_json(api.now_ms()))))
+}
+
+impl Api {
+    /// Returns the progress of up to `limit` recent changes (at most [`RECENT_MAX`]), newest first.
+    ///
+    /// Each has `event`, `kind`, `namespace`, `name`, `by`, `reason`, `time` and `ageMs`. The fields `interested`,
+    /// `durable`, `applied` and `unknown` count sites, and `regions` has these counts by region. `silent` lists the
+    /// hubs that did not respond.
+    ///
+    /// It queries every other hub once, unless the result is cached from the last second.
+    pub async fn progress(&self, limit: usize) -> Result<Vec<Value>, StatusError> {
+        let now_ms = self.now_ms();
+        let progress = self.recent_progress(limit).await?;
+        Ok(progress.iter().take(limit).map(|progress| progress.to_json(now_ms)).collect())
+    }
+
+    /// Returns the progress of the newest changes that a caller may read, in the format of [`Api::progress`].
+    pub(crate) async fn readable_progress(
+        &self,
+        caller: &Caller,
+        limit: usize,
+    ) -> Result<Vec<Value>, StatusError> {
+        let events = self.recent_changes().await?.into_iter().map(|entry| entry.event);
+        let readable =
+            events.filter(|event| caller.may_read_document(self.local(), &event.header().document).is_ok());
+        activity::shared_count(self, readable.take(limit).collect()).await
+    }
+
+    async fn recent_progress(&self, limit: usize) -> Result<Arc<Vec<Progress>>, StatusError> {
+        let now_ms = self.now_ms();
+        let entries = self.recent_changes().await?;
+        let wanted = entries.len().min(limit);
+        let newest = entries.first().map(|entry| entry.event.id());
+        if let Some((at_ms, told)) = self.cached_progress().clone()
+            && now_ms.saturating_sub(at_ms) < KEPT_MS
+            && told.len() >= wanted
+            && told.first().map(|progress| progress.event.id()) == newest
+        {
+            return Ok(told);
+        }
+        let events = entries.into_iter().take(limit).map(|entry| entry.event).collect();
+        let told = Arc::new(count(self, events, &LabelSelector::default()).await?);
+        *self.cached_progress() = Some((now_ms, Arc::clone(&told)));
+        Ok(told)
+    }
+
+    fn cached_progress(&self) -> MutexGuard<'_, CachedProgress> {
+        self.0.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns metrics about sites that lack the newest changes.
+    pub(crate) async fn progress_metrics(&self) -> Result<Vec<Metric>, StatusError> {
+        let now_ms = self.now_ms();
+        let progress = self.recent_progress(RECENT_MAX).await?;
+        let durable: fn(&Count) -> usize = |count| count.durable;
+        let applied: fn(&Count) -> usize = |count| count.applied;
+        let mut pending = vec![];
+        let mut oldest = vec![];
+        let mut ages = vec![];
+        let mut sites = vec![];
+        for (stage, reached) in [("durable", durable), ("applied", applied)] {
+            let label = vec![("stage", stage.to_owned())];
+            let lacking = progress.iter().filter(|progress| {
+                let all = progress.all();
+                reached(&all) < all.interested
+            });
+            let written_ms = lacking.clone().map(|progress| progress.event.header().time_ms).min();
+            let age_ms = written_ms.map_or(0, |written_ms| now_ms.saturating_sub(written_ms));
+            pending.push((label.clone(), lacking.count() as f64));
+            ages.push((label.clone(), age_ms as f64 / 1_000.0));
+            oldest.extend(written_ms.map(|written_ms| (label.clone(), written_ms as f64 / 1_000.0)));
+            if let Some(newest) = progress.first() {
+                sites.push((label, reached(&newest.all()) as f64));
+            }
+        }
+        if let Some(newest) = progress.first() {
+            for (stage, count) in [("interested", newest.all().interested), ("unknown", newest.all().unknown)]
+            {
+                sites.push((vec![("stage", stage.to_owned())], count as f64));
+            }
+        }
+        let gauge = |name, help, samples| Metric { name, help, kind: MetricKind::Gauge, samples };
+        Ok(vec![
+            gauge(
+                "driftless_changes_pending",
+                "Of the newest 256 changes, those that some site does not hold (durable) or run (applied).",
+                pending,
+            ),
+            gauge(
+                "driftless_changes_pending_oldest_timestamp_seconds",
+                "Time at which the oldest pending change was written, if there is one.",
+                oldest,
+            ),
+            gauge(
+                "driftless_changes_pending_age_seconds",
+                "Age of the oldest pending change, or 0. \
+                 Prefer driftless_changes_pending_oldest_timestamp_seconds.",
+                ages,
+            ),
+            gauge(
+                "driftless_newest_change_sites",
+                "Sites that the newest change concerns (interested), and those that hold it (durable), run it (applied), or cannot be asked (unknown).",
+                sites,
+            ),
+        ])
+    }
+}
+
+/// Reports of hubs about one site.
+#[derive(Default)]
+struct Heard {
+    wants: Bits,
+    holds: Bits,
+    connected: bool,
+}
+
+/// Counts, for each event, the propagation stages of the sites that it affects and that match `selector`.
+async fn count(
+    api: &Api,
+    events: Vec<Arc<Event>>,
+    selector: &LabelSelector,
+) -> Result<Vec<Progress>, StatusError> {
+    let place = |event: &Arc<Event>| {
+        let header = event.header();
+        EventPlace { scope: header.document.scope(), chain: header.chain, seq: header.author_seq }
+    };
+    let places: Vec<EventPlace> = events.iter().take(RECENT_MAX).map(place).collect();
+    let told = api.backend().reach(places.clone()).await?;
+    let silent: Vec<String> =
+        told.iter().filter(|told| told.said.is_err()).map(|told| told.hub.name.clone()).collect();
+    let mut heard: BTreeMap<(String, String), Heard> = BTreeMap::new();
+    for reach in told.into_iter().filter_map(|told| told.said.ok()).flatten() {
+        let site = heard.entry(reach.site).or_default();
+        site.connected |= reach.connected;
+        site.wants = site.wants.union(&reach.wants);
+        site.holds = site.holds.union(&reach.holds);
+    }
+    let own = events.clone();
+    let selections = api.read(move |held| own.iter().map(|event| Selection::of(held, event)).collect());
+    let selections: Result<Vec<Option<Selection>>, StoreError> = selections.await?;
+    let selections = selections.map_err(StatusError::internal)?;
+    let tests: Vec<_> = selections.iter().map(|selection| selection.as_ref().map(Selection::test)).collect();
+    let mut counts: Vec<BTreeMap<String, Count>> =
+        vec![BTreeMap::from([(String::new(), Count::default())]); places.len()];
+    for namespace in namespaces(api, &places).await? {
+        for site in every_site(api, &namespace).await?.values() {
+            if !selector.matches(&site.facts.resource) && !site.outcome.has_unknown_labels() {
+                continue;
+            }
+            let name = (site.facts.document.namespace().to_owned(), site.facts.document.name().to_owned());
+            let told = heard.get(&name);
+            let runs = site.is_applied() == Some(true);
+            for (at, place) in places.iter().enumerate() {
+                if !concerns(&place.scope, &name, told.is_some_and(|told| told.wants.get(at)))
+                    || tests[at].as_ref().is_some_and(|is_selected| !is_selected(site))
+                {
+                    continue;
+                }
+                let holds = told.is_some_and(|told| told.holds.get(at));
+                let is_known =
+                    holds || told.is_some_and(|told| told.connected) || (told.is_some() && silent.is_empty());
+                for region in [String::new(), site.region()] {
+                    let count = counts[at].entry(region).or_default();
+                    count.interested += 1;
+                    count.durable += usize::from(holds);
+                    count.applied += usize::from(holds && runs);
+                    count.unknown += usize::from(!is_known);
+                }
+            }
+        }
+    }
+    let progress = |(event, regions)| Progress { event, regions, silent: silent.clone() };
+    Ok(events.into_iter().zip(counts).map(progress).collect())
+}
+
+/// Returns whether a change in `scope` is replicated to a site. For the catalog this depends on `wants`, because only
+/// the site's hub knows which apps it is interested in.
+fn concerns(scope: &Scope, site: &(String, String), wants: bool) -> bool {
+    match scope.kind() {
+        ScopeKind::Fleet => true,
+        ScopeKind::Entries { .. } | ScopeKind::Quotas { .. } => false,
+        ScopeKind::Profiles { namespace } => namespace == site.0,
+        ScopeKind::Site { namespace, site: own } => namespace == site.0 && own == site.1,
+        ScopeKind::Catalog { namespace, .. } => namespace == site.0 && wants,
+    }
+}
+
+async fn namespaces(api: &Api, places: &[EventPlace]) -> Result<BTreeSet<String>, StatusError> {
+    let mut namespaces = BTreeSet::new();
+    for place in places {
+        match place.scope.namespace() {
+            None => {
+                let of_sites = |held: &Held| held.names(Kind::Site, None, &BTreeMap::new());
+                let sites = api.read(of_sites).await?;
+                namespaces.extend(sites.iter().map(|site| site.namespace().to_owned()));
+                break;
+            }
+            Some(namespace) => {
+                namespaces.insert(namespace.to_owned());
+            }
+        }
+    }
+    Ok(namespaces)
+}
+
+fn age_ms(event: &Event, now_ms: u64) -> u64 {
+    now_ms.saturating_sub(event.header().time_ms)
+}
+
+impl Progress {
+    fn all(&self) -> Count {
+        self.regions.get("").copied().unwrap_or_default()
+    }
+
+    fn to_json(&self, now_ms: u64) -> Value {
+        let header = self.event.header();
+        let document = &header.document;
+        let regions: Map<String, Value> = self
+            .regions
+            .iter()
+            .filter(|(region, _)| !region.is_empty())
+            .map(|(region, count)| (region.clone(), count.to_json()))
+            .collect();
+        let mut json = self.all().to_json();
+        for (key, value) in [
+            ("event", json!(self.event.id().to_string())),
+            ("kind", json!(document.kind().name())),
+            ("namespace", json!(document.namespace())),
+            ("name", json!(document.name())),
+            ("by", json!(header.by)),
+            ("reason", json!(header.reason)),
+            ("time", json!(rfc3339(header.time_ms))),
+            ("ageMs", json!(age_ms(&self.event, now_ms))),
+            ("regions", Value::Object(regions)),
+            ("silent", json!(self.silent)),
+        ] {
+            json[key] = value;
+        }
+        json
+    }
+}
+
+impl Count {
+    fn to_json(self) -> Value {
+        json!({
+            "interested": self.interested,
+            "durable": self.durable,
+            "applied": self.applied,
+            "unknown": self.unknown,
+        })
+    }
+}

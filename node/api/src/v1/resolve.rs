@@ -1,0 +1,200 @@
+//! `POST /v1/resolve` returns the desired configuration of a site: now, with planned resources, or at a past
+//! time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use axum::http::HeaderMap;
+use driftless_control::as_of;
+use driftless_control::authorization::check_reading_site;
+use driftless_control::error::{StatusError, named};
+use driftless_control::threads::blocking;
+use driftless_control::write::planned_resources;
+use driftless_core::name::{Document, Kind, Scope, ScopeKind};
+use driftless_core::resolve::resolve_with_cluster;
+use driftless_fleet::held::Held;
+use driftless_fleet::inputs::{NamespaceInputs, PastDocuments, SiteFacts};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::http::request;
+use crate::{Api, Caller};
+
+/// Maximum number of planned resources.
+const WITH_MAX: usize = 256;
+
+#[derive(Deserialize)]
+struct Question {
+    site: String,
+    namespace: Option<String>,
+    /// Planned resources.
+    #[serde(default)]
+    with: Vec<Value>,
+    /// Past time to resolve at. Defaults to now.
+    at: Option<String>,
+}
+
+/// Everything needed to resolve one site, now or at a past time.
+pub(crate) struct About {
+    pub(crate) desired: Arc<NamespaceInputs>,
+    pub(crate) site: SiteFacts,
+    /// Reconstructed past documents, if the query is about a past time.
+    pub(crate) past: Option<PastDocuments>,
+}
+
+/// Serves a site's resolution. A site that fails to resolve is a normal response, not an error.
+pub(crate) async fn resolve(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Value>, StatusError> {
+    let body = request::json(&headers, body).await?;
+    let question: Question = serde_json::from_value(body)
+        .map_err(|error| StatusError::bad_request(format!("expected {{site, namespace, with}}: {error}")))?;
+    let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
+    let (name, namespace) = (&question.site, question.namespace.as_deref());
+    let About { desired, mut site, .. } = match at_ms {
+        Some(_) => about(&api, &caller, name, namespace, at_ms).await?,
+        None => about_complete(&api, &caller, name, namespace).await?,
+    };
+    if question.with.len() > WITH_MAX {
+        return Err(StatusError::bad_request("with: a what-if takes at most 256 resources"));
+    }
+    let with = question.with.into_iter().map(|resource| Ok((document_of(&site, &resource)?, resource)));
+    let with = with.collect::<Result<_, StatusError>>()?;
+    let mut others = Vec::new();
+    for (document, resource) in planned_resources(&api, with).await? {
+        if document == site.document {
+            site = site.with(resource);
+        } else {
+            others.push((document, Some(resource)));
+        }
+    }
+    let desired = api.desired_with(desired, others).await?;
+    blocking(move || {
+        let (resolution, cluster) = resolve_with_cluster(&desired.inputs(&site));
+        let mut answer = resolution.to_json();
+        if !cluster.objects.is_empty() {
+            answer["objects"] = Value::Object(cluster.objects);
+        }
+        Json(answer)
+    })
+    .await
+}
+
+/// Collects the resolution inputs of one site, now or at a past time, after checking that the caller may read it.
+pub(crate) async fn about(
+    api: &Api,
+    caller: &Caller,
+    site: &str,
+    namespace: Option<&str>,
+    at_ms: Option<u64>,
+) -> Result<About, StatusError> {
+    let document = readable_site(api, caller, site, namespace)?;
+    if let Some(at_ms) = at_ms {
+        return about_past(api, document, at_ms).await;
+    }
+    let own = api.clone();
+    api.read(move |held| about_now(&own, held, &document)).await?
+}
+
+/// Collects the resolution inputs of a site from the last complete state, so that no script acts on a partially
+/// received backlog.
+pub(crate) async fn about_complete(
+    api: &Api,
+    caller: &Caller,
+    site: &str,
+    namespace: Option<&str>,
+) -> Result<About, StatusError> {
+    let (document, own) = (readable_site(api, caller, site, namespace)?, api.clone());
+    let read = api.read(move |held| {
+        let complete = held.complete();
+        if complete.is_latest() || held.version(&document).is_none() {
+            return about_now(&own, held, &document);
+        }
+        let site = SiteFacts::collect_in(&complete, &document).map_err(StatusError::internal)?;
+        let site = site.ok_or_else(|| {
+            StatusError::not_yet("this node is catching up, and has no complete state of the site yet")
+        })?;
+        let inputs = NamespaceInputs::collect_all_in(&complete, document.namespace(), &mut own.model().pins);
+        Ok(About { desired: Arc::new(inputs.map_err(StatusError::internal)?), site, past: None })
+    });
+    read.await?
+}
+
+/// Collects the current resolution inputs of one site, inside a read of the replica.
+pub(super) fn about_now(api: &Api, held: &Held, site: &Document) -> Result<About, StatusError> {
+    let facts = SiteFacts::collect(held, site).map_err(StatusError::internal)?;
+    let facts = facts.ok_or_else(|| StatusError::not_found(named(site)))?;
+    let desired = api.inputs(held, site.namespace()).map_err(StatusError::internal)?;
+    Ok(About { desired, site: facts, past: None })
+}
+
+/// Parses the name of a site, and checks that the caller may read it.
+pub(super) fn readable_site(
+    api: &Api,
+    caller: &Caller,
+    site: &str,
+    namespace: Option<&str>,
+) -> Result<Document, StatusError> {
+    let namespace = namespace.filter(|namespace| !namespace.is_empty()).unwrap_or(&api.local().namespace);
+    let document = Document::new(Kind::Site, namespace, site)
+        .map_err(|error| StatusError::bad_request(format!("site: {error}")))?;
+    check_reading_site(api, caller, &document)?;
+    Ok(document)
+}
+
+/// Reconstructs a site's resolution inputs as of `at_ms` from the histories of all documents that can affect it.
+pub(super) async fn about_past(api: &Api, site: Document, at_ms: u64) -> Result<About, StatusError> {
+    let namespace = site.namespace().to_owned();
+    let profiles = Scope::profiles(&namespace);
+    let catalog = api
+        .read(move |held| {
+            let is_catalog =
+                |scope: &&Scope| matches!(scope.kind(), ScopeKind::Catalog { namespace: of, .. } if of == namespace);
+            held.scopes().filter(is_catalog).cloned().collect::<Vec<Scope>>()
+        })
+        .await?;
+    let scopes: BTreeSet<Scope> = catalog.into_iter().chain([profiles, site.scope()]).collect();
+    let wanted = |document: &Document| match document.kind() {
+        Kind::Site | Kind::SiteStatus => document.name() == site.name(),
+        kind => matches!(kind, Kind::Profile | Kind::Override | Kind::App | Kind::Release),
+    };
+    let past = as_of::collect(api, scopes, wanted, at_ms).await?;
+    let Some((desired, facts)) = past.inputs(&site).map_err(|forgotten| as_of::gone(&forgotten))? else {
+        return Err(not_there_then(api, site).await?);
+    };
+    Ok(About { desired: Arc::new(desired), site: facts, past: Some(past) })
+}
+
+/// Builds the error for a site that did not exist at the requested time, including its creation time if known.
+async fn not_there_then(api: &Api, site: Document) -> Result<StatusError, StatusError> {
+    let asked = site.clone();
+    let now = api.read(move |held| held.get(&asked)).await?.map_err(StatusError::internal)?;
+    let made = now.as_ref().and_then(|view| view.resource.pointer("/metadata/creationTimestamp")?.as_str());
+    let made = made.map_or_else(String::new, |made| format!("; it was created at {made}"));
+    Ok(StatusError::absent(format!("there was no site {:?} then{made}", site.name())))
+}
+
+/// Returns the document of a planned resource.
+fn document_of(site: &SiteFacts, resource: &Value) -> Result<Document, StatusError> {
+    let text = |pointer: &str| resource.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+    let namespace = match text("/metadata/namespace") {
+        "" => site.document.namespace(),
+        namespace => namespace,
+    };
+    if namespace != site.document.namespace() {
+        return Err(StatusError::bad_request(format!(
+            "with: a resource of namespace {namespace:?} does not concern a site of {:?}",
+            site.document.namespace()
+        )));
+    }
+    let kind: Kind =
+        text("/kind").parse().map_err(|error| StatusError::bad_request(format!("with: {error}")))?;
+    Document::new(kind, namespace, text("/metadata/name"))
+        .map_err(|error| StatusError::bad_request(format!("with: {error}")))
+}

@@ -1,0 +1,171 @@
+//! Reverts a whole command: all writes by one author that share a [`Batch`](driftless_core::event::Batch).
+//!
+//! The node first plans every revert and counts the sites that they affect together. A missing permission or an
+//! exceeded limit rejects them all. It then writes them newest first, so that references to deleted resources are
+//! short-lived. Batches are not indexed, so finding the members costs one scan of the logs.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use driftless_control::as_of::each_page;
+use driftless_control::error::StatusError;
+use driftless_control::impact::{check_together, limits_in};
+use driftless_control::read_model::statuses::can_move;
+use driftless_control::write::{Wish, WriteRequest, reason_with};
+use driftless_core::event::Event;
+use driftless_core::name::{Document, Kind, Scope};
+use driftless_core::replica::{HistoryEntry, whole_writes};
+use serde_json::{Value, json};
+
+use super::taken_back;
+use crate::http::request::WriteQuery;
+use crate::kubernetes::resources::writes::new_write;
+use crate::{Api, Caller};
+
+/// Maximum number of reverts per command on the writer thread.
+const TURN_REVERTS: usize = 64;
+
+/// The revert of one write.
+#[derive(Clone)]
+struct Step {
+    event: Arc<Event>,
+    request: WriteRequest,
+    is_forced: bool,
+}
+
+/// Reverts the batch of an event. Returns `{items, sites, dryRun}`, with an item for each write.
+pub(super) async fn revert(
+    api: &Api,
+    caller: &Caller,
+    named: Arc<Event>,
+    query: &WriteQuery,
+    is_forced: bool,
+) -> Result<Value, StatusError> {
+    let mut steps = vec![];
+    for event in members(api, named).await? {
+        let request =
+            new_write(api, event.header().document.clone(), Wish::Delete, caller.clone(), query).await?;
+        steps.push(Step { event, request: WriteRequest { dry_run: true, ..request }, is_forced });
+    }
+    let mut items = run(api, &steps).await?;
+    if force_through_batch(&mut steps, &items) {
+        items = run(api, &steps).await?;
+    }
+    let sites = count_sites(api, &mut steps, &items, query).await?;
+    let is_dry_run = query.dry_run()?;
+    if !is_dry_run {
+        steps.iter_mut().for_each(|step| step.request.dry_run = false);
+        items = run(api, &steps).await?;
+        for item in items.iter_mut().filter_map(Value::as_object_mut) {
+            item.retain(|key, _| !matches!(key.as_str(), "before" | "after"));
+        }
+    }
+    Ok(json!({"items": items, "sites": sites, "dryRun": is_dry_run}))
+}
+
+/// Finds the effective writes in an event's batch, newest first. An event without a batch is the only member.
+async fn members(api: &Api, named: Arc<Event>) -> Result<Vec<Arc<Event>>, StatusError> {
+    let own = named.header();
+    let is_member = |entry: &HistoryEntry| {
+        let header = entry.event.header();
+        let is_same_command = own.batch().is_some() && (header.batch(), &header.by) == (own.batch(), &own.by);
+        entry.effect.is_effective()
+            && (entry.event.id() == named.id() || is_same_command && header.chain.author == own.chain.author)
+    };
+    let scopes: Vec<Scope> = match own.batch() {
+        Some(_) => api.read(|held| held.scopes().cloned().collect()).await?,
+        None => vec![own.document.scope()],
+    };
+    let mut found = vec![];
+    for scope in &scopes {
+        each_page(api, scope, |entries| {
+            found.extend(whole_writes(entries).into_iter().filter(is_member).map(|entry| entry.event));
+            Ok(())
+        })
+        .await?;
+    }
+    found.sort_by_key(|event| Reverse((event.header().time_ms, event.header().author_seq)));
+    Ok(found)
+}
+
+/// Executes the steps in chunks. A rejected step yields an item with `refused`, and does not stop the others.
+async fn run(api: &Api, steps: &[Step]) -> Result<Vec<Value>, StatusError> {
+    let mut items = Vec::with_capacity(steps.len());
+    for turn in steps.chunks(TURN_REVERTS) {
+        let (own, turn) = (api.clone(), turn.to_vec());
+        let taken = api.write(move |held| {
+            let take = |Step { event, request, is_forced }| {
+                let document: Document = request.document.clone();
+                taken_back(&own, held, &event, request, is_forced)
+                    .or_else(|error| refused(&document, &event, error))
+            };
+            turn.into_iter().map(take).collect::<Result<Vec<_>, _>>()
+        });
+        items.extend(taken.await??);
+    }
+    Ok(items)
+}
+
+/// Converts a client error into a result item. A server error (5xx) is passed on and fails the request.
+fn refused(document: &Document, event: &Event, error: StatusError) -> Result<Value, StatusError> {
+    let status = error.to_json();
+    if status["code"].as_u64().is_none_or(|code| code >= 500) {
+        return Err(error);
+    }
+    Ok(json!({
+        "reverts": event.id().to_string(),
+        "kind": document.kind().name(),
+        "namespace": document.namespace(),
+        "name": document.name(),
+        "changed": [],
+        "left": [],
+        "refused": status["message"],
+    }))
+}
+
+/// Marks as forced the steps whose values were overwritten only by later writes of the same batch. Returns whether
+/// there were any.
+fn force_through_batch(steps: &mut [Step], items: &[Value]) -> bool {
+    let mut later: BTreeMap<Document, Vec<Value>> = BTreeMap::new();
+    let mut is_any = false;
+    for (step, item) in steps.iter_mut().zip(items) {
+        let later = later.entry(step.request.document.clone()).or_default();
+        let left = item["left"].as_array().map_or(&[][..], Vec::as_slice);
+        if !step.is_forced && !left.is_empty() && left.iter().all(|left| later.contains(&left["event"])) {
+            (step.is_forced, is_any) = (true, true);
+        }
+        later.push(item["reverts"].clone());
+    }
+    is_any
+}
+
+/// Counts the sites that the planned reverts affect, and enforces the limits. Permission to exceed a limit is recorded
+/// in each revert's reason.
+async fn count_sites(
+    api: &Api,
+    steps: &mut [Step],
+    items: &[Value],
+    query: &WriteQuery,
+) -> Result<usize, StatusError> {
+    let mut planned: BTreeMap<String, BTreeMap<Document, Option<Value>>> = BTreeMap::new();
+    for (step, item) in steps.iter().zip(items).filter(|(_, item)| item["changed"] != json!([])) {
+        let document = &step.request.document;
+        if can_move(document.kind(), Kind::Site) {
+            let after = Some(item["after"].clone()).filter(Value::is_object);
+            planned.entry(document.namespace().to_owned()).or_default().insert(document.clone(), after);
+        }
+    }
+    let mut sites = 0;
+    for (namespace, planned) in planned {
+        let limits = limits_in(api, &namespace, query.max_sites()?).await?;
+        let (limits, changed) =
+            check_together(api, &namespace, planned.into_iter().collect(), limits).await?;
+        sites += changed;
+        let Some(words) = limits.record() else { continue };
+        for step in steps.iter_mut().filter(|step| step.request.document.namespace() == namespace) {
+            step.request.reason = reason_with(&step.request.reason, &words);
+        }
+    }
+    Ok(sites)
+}

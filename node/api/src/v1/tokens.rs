@@ -1,0 +1,183 @@
+//! `/v1/tokens`: join tokens and access tokens, and the permissions needed to manage them.
+//!
+//! A namespace administrator may create only tokens limited to that namespace: join tokens for its sites, and access
+//! tokens whose roles are all in it.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Extension, Path, State};
+use axum::http::{HeaderMap, StatusCode, Uri};
+use driftless_control::error::{Named, StatusError};
+use driftless_identity::caller::{Right, namespace_of_role};
+use driftless_identity::{ADMIN_NAME, Issued};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::operations::{Answer, check_authority, operate};
+use crate::http::gate::Vouched;
+use crate::http::request;
+use crate::{Api, Caller, Operation, PeopleOperation};
+
+/// `GET /v1/tokens[?namespace=NAMESPACE]`: the tokens that were minted here, without their secrets.
+pub(crate) async fn list(State(api): State<Api>, Extension(caller): Extension<Caller>, uri: Uri) -> Answer {
+    let namespace = request::namespace(&uri)?;
+    check(&api, &caller, namespace.as_deref())?;
+    let Json(mut answer) = operate(&api, Operation::Tokens).await?;
+    if let (Some(namespace), Some(tokens)) = (namespace, answer["tokens"].as_array_mut()) {
+        tokens.retain(|token| reach_of_row(token) == Reach::In([namespace.clone()].into()));
+    }
+    Ok(Json(answer))
+}
+
+/// `POST /v1/tokens`.
+pub(crate) async fn create(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Extension(vouched): Extension<Vouched>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<(StatusCode, Json<Value>), StatusError> {
+    let request = request::json(&headers, body).await?;
+    match reach(&request) {
+        Reach::In(namespaces) => {
+            namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
+            if let Some(user) = request["user"].as_str() {
+                check_name(&api, &caller, user, &namespaces).await?;
+            }
+        }
+        reach => {
+            check(&api, &caller, None)?;
+            // The token enrols a hub or grants fleet-wide administration, and this hub would be its issuer.
+            if reach == Reach::Authority {
+                check_authority(&api, &vouched, &caller)?;
+            }
+        }
+    }
+    Ok((StatusCode::CREATED, operate(&api, Operation::TokenCreate { request, by: caller.name }).await?))
+}
+
+/// `DELETE /v1/tokens/{id}`.
+pub(crate) async fn revoke(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Answer {
+    if caller.may_administer(api.local()).is_err() {
+        let Json(answer) = operate(&api, Operation::Tokens).await?;
+        let mut tokens = answer["tokens"].as_array().into_iter().flatten();
+        match tokens.find(|token| token["id"] == id.as_str()).map(reach_of_row) {
+            Some(Reach::In(namespaces)) => {
+                namespaces.iter().try_for_each(|namespace| check(&api, &caller, Some(namespace)))?;
+            }
+            _ => check(&api, &caller, None)?,
+        }
+    }
+    operate(&api, Operation::TokenRevoke { id, by: caller.name }).await
+}
+
+fn check(api: &Api, caller: &Caller, namespace: Option<&str>) -> Result<(), StatusError> {
+    let named = Named { plural: "tokens", kind: "Token", name: "" };
+    caller
+        .may_at_home(api.local(), Right::Administer, namespace)
+        .map_err(|why| StatusError::forbidden(named, &why))
+}
+
+/// Rejects a user name that already has both access to one of the token's namespaces and roles that the caller does not
+/// administer, because history would attribute the token's writes to that user. A user of the same name only in other
+/// namespaces is no conflict, so one namespace cannot block names for another.
+async fn check_name(
+    api: &Api,
+    caller: &Caller,
+    user: &str,
+    namespaces: &BTreeSet<String>,
+) -> Result<(), StatusError> {
+    if caller.may_administer(api.local()).is_ok() {
+        return Ok(());
+    }
+    let known = api.backend().people(PeopleOperation::List).await?;
+    let known = Vec::<Issued>::deserialize(&known["credentials"]).map_err(StatusError::internal)?;
+    let overlaps = |role: &String| namespace_of_role(role).is_none_or(|at| namespaces.contains(at));
+    let is_beyond = |role: &String| caller.may(Right::Administer, namespace_of_role(role)).is_err();
+    let conflicts = |other: &Issued| {
+        other.user == user && other.roles.iter().any(overlaps) && other.roles.iter().any(is_beyond)
+    };
+    if user != ADMIN_NAME && !known.iter().any(conflicts) {
+        return Ok(());
+    }
+    let why = format!(
+        "{user:?} has credentials beyond the namespaces that {} administers: choose another name",
+        caller.name
+    );
+    Err(StatusError::forbidden(Named { plural: "tokens", kind: "Token", name: "" }, &why))
+}
+
+/// Extent of the rights that a token grants.
+#[derive(Debug, PartialEq, Eq)]
+enum Reach {
+    /// The token is limited to these namespaces, at least one.
+    In(BTreeSet<String>),
+    /// The token gives rights in the whole fleet.
+    Fleet,
+    /// The token gives rights that need the fleet's authority.
+    Authority,
+}
+
+/// Returns the extent of a requested token. An invalid request counts as fleet-wide, and is rejected later.
+fn reach(request: &Value) -> Reach {
+    let text = |key: &str| request[key].as_str();
+    match (text("user"), text("role")) {
+        (Some(_), _) => reach_of_roles(&request["roles"]),
+        (None, Some("edge")) => Reach::In([text("namespace").unwrap_or("default").to_owned()].into()),
+        (None, Some("hub")) => Reach::Authority,
+        (None, _) => Reach::Fleet,
+    }
+}
+
+/// Returns the extent of a token as listed by `GET /v1/tokens`.
+fn reach_of_row(token: &Value) -> Reach {
+    match token.pointer("/spec/purpose/edge/namespace").and_then(Value::as_str) {
+        Some(namespace) => Reach::In([namespace.to_owned()].into()),
+        None => reach_of_roles(&token["access"]["roles"]),
+    }
+}
+
+fn reach_of_roles(roles: &Value) -> Reach {
+    let roles: Vec<&str> = roles.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let namespaces: Option<BTreeSet<String>> =
+        roles.iter().map(|role| role.split_once('@').map(|(_, namespace)| namespace.to_owned())).collect();
+    match namespaces {
+        Some(namespaces) if !namespaces.is_empty() => Reach::In(namespaces),
+        _ if roles.contains(&"admin") => Reach::Authority,
+        _ => Reach::Fleet,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_token_reaches_as_far_as_it_says() {
+        let within = |names: &[&str]| Reach::In(names.iter().map(|name| (*name).to_owned()).collect());
+        for (request, reaches) in [
+            (json!({"role": "edge", "site": "store-1"}), within(&["default"])),
+            (json!({"role": "edge", "namespace": "acme", "newSites": "store-*"}), within(&["acme"])),
+            (json!({"role": "hub"}), Reach::Authority),
+            (json!({"user": "ci", "roles": ["viewer@acme", "operator@b"]}), within(&["acme", "b"])),
+            (json!({"user": "ci", "roles": ["viewer@acme", "operator"]}), Reach::Fleet),
+            (json!({"user": "ci", "roles": ["viewer@acme", "admin"]}), Reach::Authority),
+            (
+                json!({"user": "ci", "role": "edge", "namespace": "acme", "roles": ["admin"]}),
+                Reach::Authority,
+            ),
+            (json!({"user": "ci", "roles": []}), Reach::Fleet),
+            (json!({}), Reach::Fleet),
+        ] {
+            assert_eq!(reach(&request), reaches, "{request}");
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! `GET /v1/trace/…` shows how far a change has propagated, hop by hop, and why it stopped.
+//!
+//! `/v1/trace/{event}` traces an event. `/v1/trace/{kind}/{namespace}/{name}` traces the last effective event
+//! of a document. `?site=` limits the response to one site.
+
+use crate::http::request;
+use crate::{Api, Caller};
+use axum::Json;
+use axum::extract::{Extension, Path, State as Shared};
+use axum::http::Uri;
+use driftless_control::authorization::check_reading_site;
+use driftless_control::documents::readable;
+use driftless_control::error::StatusError;
+use driftless_control::trace::{ChangeName, find_readable};
+use driftless_core::name::{Document, Kind};
+use serde::Deserialize;
+use serde_json::Value;
+
+type Answer = Result<Json<Value>, StatusError>;
+
+#[derive(Deserialize)]
+struct TraceQuery {
+    site: Option<String>,
+    namespace: Option<String>,
+}
+
+/// `GET /v1/trace/{event}`.
+pub(crate) async fn of_event(
+    Shared(api): Shared<Api>,
+    Extension(caller): Extension<Caller>,
+    Path(event): Path<String>,
+    uri: Uri,
+) -> Answer {
+    answer(&api, &caller, &ChangeName::Event(event), &uri).await
+}
+
+/// `GET /v1/trace/{kind}/{name}`.
+pub(crate) async fn of_fleet_wide(
+    Shared(api): Shared<Api>,
+    Extension(caller): Extension<Caller>,
+    Path((kind, name)): Path<(String, String)>,
+    uri: Uri,
+) -> Answer {
+    let document = readable(&api, &caller, &kind, None, &name)?;
+    answer(&api, &caller, &ChangeName::Last(document), &uri).await
+}
+
+/// `GET /v1/trace/{kind}/{namespace}/{name}`.
+pub(crate) async fn of_namespaced(
+    Shared(api): Shared<Api>,
+    Extension(caller): Extension<Caller>,
+    Path((kind, namespace, name)): Path<(String, String, String)>,
+    uri: Uri,
+) -> Answer {
+    let document = readable(&api, &caller, &kind, Some(&namespace), &name)?;
+    answer(&api, &caller, &ChangeName::Last(document), &uri).await
+}
+
+async fn answer(api: &Api, caller: &Caller, change: &ChangeName, uri: &Uri) -> Answer {
+    let query: TraceQuery = request::query(uri)?;
+    let subject = find_readable(api, caller, change).await?;
+    let asked = query.site.map(|site| api.site_asked(&subject, query.namespace.as_deref(), &site));
+    // A caller that belongs to another site sees only that site.
+    let only = asked.or_else(|| caller.site.clone().filter(|site| Some(site) != api.local().site.as_ref()));
+    if let Some((namespace, site)) = &only {
+        let site = Document::new(Kind::Site, namespace, site)
+            .map_err(|error| StatusError::bad_request(format!("site: {error}")))?;
+        check_reading_site(api, caller, &site)?;
+    }
+    api.trace_subject(&subject, only).await.map(Json)
+}

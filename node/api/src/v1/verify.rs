@@ -1,0 +1,207 @@
+//! `GET /v1/audit/verify` verifies that everything this node stores and serves derives from events validly signed by
+//! their authors.
+//!
+//! The response is a stream of JSON lines: `PROGRESS` once a second, `FINDING` for each problem, and `DONE` at the end.
+//! Closing the connection cancels the verification. The writer thread reads the log in small steps, while a blocking
+//! thread checks signatures and replays documents. Only one verification runs at a time.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::{Uri, header};
+use axum::response::{IntoResponse, Response};
+use driftless_control::error::StatusError;
+use driftless_control::threads::blocking;
+use driftless_control::trace::node_of;
+use driftless_core::name::Scope;
+use driftless_core::replica::{Examination, Examined, ExaminedCounts, Finding, SCRUB_STEP_BYTES};
+use driftless_fleet::held::Held;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use crate::Api;
+use crate::http::request;
+
+/// Interval between `PROGRESS` lines.
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize)]
+struct ExamineQuery {
+    /// Prefix that scope names must have, such as `sites/acme/`.
+    #[serde(default)]
+    prefix: String,
+}
+
+/// Starts verifying all scopes that match the prefix, and streams the results.
+pub(crate) async fn verify(State(api): State<Api>, uri: Uri) -> Result<Response, StatusError> {
+    let ExamineQuery { prefix } = request::query(&uri)?;
+    let permit = Arc::clone(&api.0.examinations).try_acquire_owned().map_err(|_| {
+        StatusError::too_many_requests("this node is being verified already; one such request runs at a time")
+    })?;
+    let named = move |held: &Held| {
+        held.scopes()
+            .filter(|scope| scope.as_str().starts_with(&prefix))
+            .cloned()
+            .collect::<VecDeque<Scope>>()
+    };
+    let scopes = api.read(named).await?;
+    let run = Run {
+        scopes_total: scopes.len(),
+        scopes,
+        under_way: None,
+        counts: ExaminedCounts::default(),
+        findings: 0,
+        lines: VecDeque::new(),
+        progress_at: Instant::now(),
+        is_over: false,
+        api,
+        _permit: permit,
+    };
+    let lines = futures_util::stream::unfold(run, async |mut run| {
+        let line = run.next().await?;
+        Some((Ok::<_, std::convert::Infallible>(line), run))
+    });
+    Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
+}
+
+struct Run {
+    api: Api,
+    scopes: VecDeque<Scope>,
+    scopes_total: usize,
+    under_way: Option<Examination>,
+    /// Totals over the scopes that have been verified.
+    counts: ExaminedCounts,
+    findings: u64,
+    lines: VecDeque<Bytes>,
+    progress_at: Instant,
+    is_over: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Run {
+    /// Returns the next line as soon as there is one, or `None` after the last.
+    async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(line) = self.lines.pop_front() {
+                return Some(line);
+            }
+            if self.is_over {
+                return None;
+            }
+            if let Err(error) = self.step().await {
+                self.is_over = true;
+                self.say(json!({"type": "ERROR", "object": error.to_json()}));
+            }
+        }
+    }
+
+    async fn step(&mut self) -> Result<(), StatusError> {
+        if Instant::now() >= self.progress_at {
+            self.progress_at = Instant::now() + PROGRESS_EVERY;
+            let line = self.summary("PROGRESS", self.under_way.as_ref().map(Examination::counts));
+            self.say(line);
+        }
+        let Some(examination) = self.under_way.take() else { return self.begin_next().await };
+        let mut examination = blocking(move || worked(examination)).await?;
+        let part = move |held: &Held| {
+            let outcome = held.examine_part(&mut examination, SCRUB_STEP_BYTES);
+            let told = outcome.map(|found| found.map(|found| (named(held, &found), found)));
+            (examination, told)
+        };
+        let (examination, told) = self.api.read(part).await?;
+        match told.map_err(StatusError::internal)? {
+            None => self.under_way = Some(examination),
+            Some((findings, found)) => self.conclude(findings, &found),
+        }
+        Ok(())
+    }
+
+    async fn begin_next(&mut self) -> Result<(), StatusError> {
+        match self.scopes.pop_front() {
+            Some(scope) => {
+                self.under_way = self.api.read(move |held| held.begin_examination(&scope)).await?;
+            }
+            None => {
+                self.is_over = true;
+                self.say(self.summary("DONE", None));
+            }
+        }
+        Ok(())
+    }
+
+    fn conclude(&mut self, findings: Vec<Value>, found: &Examined) {
+        add(&mut self.counts, found.counts);
+        self.findings += found.findings_total;
+        for finding in findings {
+            self.say(json!({"type": "FINDING", "object": finding}));
+        }
+    }
+
+    fn summary(&self, kind: &str, under_way: Option<ExaminedCounts>) -> Value {
+        let mut counts = self.counts;
+        let open = usize::from(under_way.is_some());
+        add(&mut counts, under_way.unwrap_or_default());
+        json!({"type": kind, "object": {
+            "node": self.api.local().node,
+            "scopes": self.scopes_total - self.scopes.len() - open,
+            "scopesTotal": self.scopes_total,
+            "bytes": counts.bytes,
+            "records": counts.records,
+            "signatures": counts.signatures,
+            "events": counts.events,
+            "void": counts.void,
+            "chains": counts.chains,
+            "statements": counts.statements,
+            "documents": counts.documents,
+            "documentsLeft": counts.documents_left,
+            "findings": self.findings,
+        }})
+    }
+
+    fn say(&mut self, line: Value) {
+        let mut bytes = line.to_string().into_bytes();
+        bytes.push(b'\n');
+        self.lines.push_back(bytes.into());
+    }
+}
+
+fn worked(mut examination: Examination) -> Examination {
+    examination.work();
+    examination
+}
+
+/// Converts findings to JSON, with the names of the nodes whose keys are involved.
+fn named(held: &Held, found: &Examined) -> Vec<Value> {
+    let one = |finding: &Finding| {
+        json!({
+            "kind": finding.kind.name(),
+            "message": finding.kind.to_string(),
+            "scope": found.scope.as_str(),
+            "document": finding.document.as_ref().map(ToString::to_string),
+            "author": finding.chain.map(|chain| node_of(held, &chain.author)),
+            "key": finding.chain.map(|chain| chain.author.to_string()),
+            "boot": finding.chain.map(|chain| chain.boot.to_string()),
+            "from": finding.seqs.map(|(from, _)| from),
+            "to": finding.seqs.map(|(_, to)| to),
+            "position": finding.position,
+        })
+    };
+    found.findings.iter().map(one).collect()
+}
+
+fn add(sum: &mut ExaminedCounts, more: ExaminedCounts) {
+    sum.bytes += more.bytes;
+    sum.records += more.records;
+    sum.signatures += more.signatures;
+    sum.events += more.events;
+    sum.void += more.void;
+    sum.chains += more.chains;
+    sum.statements += more.statements;
+    sum.documents += more.documents;
+    sum.documents_left += more.documents_left;
+}

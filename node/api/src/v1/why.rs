@@ -1,0 +1,348 @@
+//! `GET /v1/why` and `/v1/why-not` explain a site's value, down to the author of the deciding write.
+//!
+//! Resolution identifies the deciding object and the path in it. The replica supplies the author, time and reason of
+//! the write at that path, and any concurrent values that are still listed as conflicts.
+
+pub(crate) mod values;
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Extension, State};
+use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
+use driftless_control::as_of;
+use driftless_control::error::StatusError;
+use driftless_control::provenance::{conflict_json, is_related, register, value_json};
+use driftless_control::threads::blocking;
+use driftless_core::document::DocumentState;
+use driftless_core::json::pointer::below;
+use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::moves::REVISION_SLOT;
+use driftless_core::resolve::path::Path;
+use driftless_core::resolve::{
+    Contribution, ExplainError, Explanation, Layer, Variable, VariableOrigin, WhyNot, resolve_and_explain,
+    revision, short, why_not as term,
+};
+use driftless_fleet::held::Held;
+use driftless_fleet::inputs::{applying_state, state_at};
+use driftless_format::time::rfc3339;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::resolve::{About, about, about_now, about_past, readable_site};
+use crate::http::request;
+use crate::http::warnings;
+use crate::{Api, Caller};
+
+/// Maximum number of existing keys suggested when a path is not found.
+const KEYS_TOLD_MAX: usize = 20;
+/// Warning about an explanation that includes provisional events.
+const PROVISIONAL: &str = "this node holds changes from a transfer that has not finished (see `driftless status`). \
+                           The explanation includes them, but the site does not run them yet";
+
+#[derive(Deserialize)]
+struct Question {
+    site: String,
+    namespace: Option<String>,
+    path: String,
+    /// Past time to explain. Defaults to now.
+    at: Option<String>,
+}
+
+/// Explains one value.
+pub(crate) async fn why(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> Result<Response, StatusError> {
+    let question: Question = request::query(&uri)?;
+    let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
+    let site = readable_site(&api, &caller, &question.site, question.namespace.as_deref())?;
+    let namespace = site.namespace().to_owned();
+    let path = question.path;
+    let explained = match at_ms {
+        Some(at_ms) => {
+            let about = about_past(&api, site, at_ms).await?;
+            blocking(move || Explained::of(&about, &path, |document| past_state(&about, document))).await??
+        }
+        // Read the value and its author in a single read of the replica, so that no write can interleave.
+        None => {
+            let own = api.clone();
+            let explained = api.read(move |held| {
+                let about = about_now(&own, held, &site)?;
+                Explained::of(&about, &path, |document| present_state(held, &about, document))
+            });
+            explained.await??
+        }
+    };
+    let mut answer = explained.to_json(&question.site);
+    answer["site"] = json!(question.site);
+    answer["namespace"] = json!(namespace);
+    answer["asOf"] = json!(at_ms.or(api.backend().freshness().as_of_ms).map(rfc3339));
+    answer["node"] = json!(api.local().node);
+    let is_provisional =
+        at_ms.is_none() && api.read_briefly(move |held| held.is_stalled_in(&namespace)).await?;
+    let warning = is_provisional.then(|| PROVISIONAL.to_owned());
+    Ok(warnings::with(Json(answer).into_response(), warning.as_slice()))
+}
+
+/// An explained value, with the documents that contributed to it.
+struct Explained {
+    explanation: Explanation,
+    config_hash: String,
+    states: States,
+    /// Profiles that apply to the site at a revision other than their newest, each with both revisions.
+    pinned: Vec<Value>,
+}
+
+impl Explained {
+    /// Resolves a site and explains one value. `state` must read documents as of the same time as the inputs.
+    fn of(
+        about: &About,
+        path: &str,
+        state: impl Fn(&Document) -> Result<Option<Arc<DocumentState>>, StatusError>,
+    ) -> Result<Self, StatusError> {
+        let (resolution, explanation) = resolve_and_explain(&about.desired.inputs(&about.site), path);
+        let explanation = explanation.map_err(|error| match error {
+            ExplainError::Path(error) => StatusError::bad_request(format!("path: {error}")),
+            ExplainError::Unset(_) => {
+                StatusError::absent(format!("{error}{}", beside(&resolution.values, path)))
+            }
+            ExplainError::Failed(_) => StatusError::unprocessable(error.to_string()),
+        })?;
+        let mut states = States::new();
+        for document in documents(&about.site.document, &explanation) {
+            if let Some(state) = state(&document)? {
+                states.push((document, state));
+            }
+        }
+        let pinned = resolution.profiles.iter().filter_map(|used| {
+            let written = about.desired.profiles([&*used.name].into_iter()).pop()?;
+            let newest = revision(&written["spec"]);
+            (newest != used.revision).then(
+                || json!({"name": used.name, "revision": short(&used.revision), "newest": short(&newest)}),
+            )
+        });
+        let pinned = pinned.collect();
+        Ok(Self { explanation, config_hash: resolution.config_hash, states, pinned })
+    }
+
+    fn to_json(&self, site: &str) -> Value {
+        let mut shown = explanation_json(&self.explanation, site, &self.states);
+        shown["configHash"] = json!(self.config_hash);
+        if !self.pinned.is_empty() {
+            shown["pinned"] = json!(self.pinned);
+        }
+        shown
+    }
+}
+
+/// Returns the state of a document at the revision that applies to the site.
+fn present_state(
+    held: &Held,
+    about: &About,
+    document: &Document,
+) -> Result<Option<Arc<DocumentState>>, StatusError> {
+    let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
+        Some(revision) => state_at(held, document, revision),
+        None => applying_state(held, document),
+    };
+    state.map_err(StatusError::internal)
+}
+
+fn past_state(about: &About, document: &Document) -> Result<Option<Arc<DocumentState>>, StatusError> {
+    let Some(past) = &about.past else { return Ok(None) };
+    let state = match about.desired.content_at(document, REVISION_SLOT, &about.site) {
+        Some(revision) => past.state_at(document, revision),
+        None => past.applying_state(document),
+    };
+    state.map_err(|forgotten| as_of::gone(&forgotten))
+}
+
+/// Formats a hint that lists the existing keys nearest to a missing path, in case of a typo.
+fn beside(values: &Value, path: &str) -> String {
+    let Ok(path) = Path::parse(path) else { return String::new() };
+    let mut at = values;
+    let mut found = Vec::new();
+    for key in path.keys() {
+        let Some(below) = at.get(key) else { break };
+        at = below;
+        found.push(key.clone());
+    }
+    let keys: Vec<&str> = at.as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
+    let listed = keys.iter().take(KEYS_TOLD_MAX).copied().collect::<Vec<_>>().join(", ");
+    let more = if keys.len() > KEYS_TOLD_MAX { ", …" } else { "" };
+    match (keys.is_empty(), Path::new(found)) {
+        (true, _) => String::new(),
+        (false, Ok(found)) => format!("; in {found} there is {listed}{more}"),
+        (false, Err(_)) => format!("; its values are in {listed}{more}"),
+    }
+}
+
+#[derive(Deserialize)]
+struct NotQuestion {
+    site: String,
+    namespace: Option<String>,
+    profile: String,
+    /// Past time to explain. Defaults to now.
+    at: Option<String>,
+}
+
+/// Reports whether a profile applies to a site, and if not, which selector term failed.
+pub(crate) async fn why_not(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let question: NotQuestion = request::query(&uri)?;
+    let at_ms = as_of::moment_of(&api, question.at.as_deref()).await?;
+    let About { desired, site, .. } =
+        about(&api, &caller, &question.site, question.namespace.as_deref(), at_ms).await?;
+    let profile = question.profile.clone();
+    let found = blocking(move || term(&desired.inputs(&site), &profile)).await?;
+    let (reason, message) = match found {
+        WhyNot::Matches => ("Matches", "the profile applies to the site".to_owned()),
+        WhyNot::Unknown => ("Unknown", "there is no such profile in the site's namespace".to_owned()),
+        WhyNot::Lifecycle(lifecycle) => ("Lifecycle", format!("the profile is {lifecycle:?}, not Published")),
+        WhyNot::Selector(term) => ("Selector", term),
+        WhyNot::Invalid(message) => ("Invalid", message),
+    };
+    Ok(Json(json!({
+        "site": question.site,
+        "profile": question.profile,
+        "matches": reason == "Matches",
+        "reason": reason,
+        "message": message,
+    })))
+}
+
+/// States of the documents that contributed to a value.
+type States = Vec<(Document, Arc<DocumentState>)>;
+
+/// Returns the documents that contributed to a value, including those that set its variables.
+fn documents(site: &Document, explanation: &Explanation) -> Vec<Document> {
+    let namespace = site.namespace();
+    let contributed = contributions(explanation).filter_map(|found| document(namespace, found));
+    let variables = explanation.variables.iter().filter_map(|(_, variable)| variable.as_ref());
+    let given = variables.filter_map(|variable| {
+        let place = place_of(variable, site.name(), "")?;
+        Document::new(place.kind, namespace, &place.name).ok()
+    });
+    let mut documents: Vec<Document> = contributed.chain(given).collect();
+    documents.sort();
+    documents.dedup();
+    documents
+}
+
+/// Document and JSON pointer from which a variable got its value.
+struct GivenAt {
+    kind: Kind,
+    name: String,
+    pointer: String,
+}
+
+/// Finds the document and JSON pointer that give a variable its value.
+fn place_of(found: &Variable, site: &str, variable: &str) -> Option<GivenAt> {
+    let at = |kind, name: &str, pointer| Some(GivenAt { kind, name: name.to_owned(), pointer });
+    let of_site = |pointer| at(Kind::Site, site, pointer);
+    match found.origin()? {
+        VariableOrigin::Override(name) => at(Kind::Override, name, below("/spec/vars", variable)),
+        VariableOrigin::Default(name) => at(Kind::Profile, name, "/spec/variables".to_owned()),
+        VariableOrigin::Site => of_site(below("/spec/vars", variable)),
+        VariableOrigin::Fact("site.region") => of_site("/spec/region".to_owned()),
+        VariableOrigin::Fact(fact) => match (fact.strip_prefix("site.labels."), fact.strip_prefix("claims."))
+        {
+            (Some(label), _) => of_site(below("/metadata/labels", label)),
+            (_, Some(claim)) => {
+                let pointer = below("/status/claims", claim);
+                Some(GivenAt { kind: Kind::SiteStatus, name: site.to_owned(), pointer })
+            }
+            // A site's name is not written by any event.
+            _ => None,
+        },
+    }
+}
+
+fn contributions(explanation: &Explanation) -> impl Iterator<Item = &Contribution> {
+    std::iter::once(&explanation.source).chain(&explanation.shadowed).chain(&explanation.denied)
+}
+
+fn document(namespace: &str, contribution: &Contribution) -> Option<Document> {
+    let kind: Kind = contribution.kind.parse().ok()?;
+    Document::new(kind, namespace, &contribution.name).ok()
+}
+
+fn explanation_json(explanation: &Explanation, site: &str, states: &States) -> Value {
+    let all = |contributions: &[Contribution]| {
+        contributions.iter().map(|found| contribution_json(found, states)).collect::<Vec<Value>>()
+    };
+    let variables: Map<String, Value> = explanation
+        .variables
+        .iter()
+        .map(|(name, variable)| {
+            let shown = variable.as_ref().map(|found| {
+                let mut shown = json!({"value": found.value, "source": found.source});
+                let place = place_of(found, site, name);
+                if let Some(writer) = place.and_then(|place| writer_at(states, &place)) {
+                    shown["writer"] = writer;
+                }
+                shown
+            });
+            (name.clone(), shown.unwrap_or(Value::Null))
+        })
+        .collect();
+    json!({
+        "path": explanation.path,
+        "value": explanation.value,
+        "isSet": explanation.value.is_some(),
+        "source": contribution_json(&explanation.source, states),
+        "shadowed": all(&explanation.shadowed),
+        "denied": all(&explanation.denied),
+        "ambiguous": explanation.ambiguous,
+        "leaves": explanation.leaves,
+        "variables": variables,
+    })
+}
+
+/// Returns the provenance of a variable's value.
+fn writer_at(states: &States, place: &GivenAt) -> Option<Value> {
+    let is_it = |(document, _): &&(Document, Arc<DocumentState>)| {
+        document.kind() == place.kind && document.name() == place.name
+    };
+    let (_, state) = states.iter().find(is_it)?;
+    register(state, &place.pointer).map(|register| value_json(state, register))
+}
+
+fn contribution_json(contribution: &Contribution, states: &States) -> Value {
+    let mut shown = json!({
+        "layer": match contribution.layer {
+            Layer::Profile => "Profile",
+            Layer::SelectorOverride => "SelectorOverride",
+            Layer::SiteOverride => "SiteOverride",
+            Layer::LocalOverride => "LocalOverride",
+            Layer::Enforced => "Enforced",
+        },
+        "kind": contribution.kind,
+        "name": contribution.name,
+        "priority": contribution.priority,
+        "revision": short(&contribution.revision),
+        "pointer": contribution.pointer,
+        "value": contribution.value,
+    });
+    let is_of = |(document, _): &&(Document, Arc<DocumentState>)| {
+        document.kind().name() == contribution.kind && document.name() == contribution.name
+    };
+    if let Some((_, state)) = states.iter().find(is_of) {
+        if let Some(register) = register(state, &contribution.pointer) {
+            shown["writer"] = value_json(state, register);
+        }
+        let concerned = state
+            .conflicts()
+            .into_iter()
+            .filter(|conflict| is_related(&conflict.path, &contribution.pointer));
+        let conflicts: Vec<Value> = concerned.map(|conflict| conflict_json(state, &conflict)).collect();
+        shown["conflicts"] = Value::Array(conflicts);
+    }
+    shown
+}

@@ -1,0 +1,80 @@
+//! `GET /v1/values`: one page of a site's values, each explained as `why` does.
+
+use axum::extract::State;
+use axum::http::Uri;
+use axum::{Extension, Json};
+use driftless_control::error::StatusError;
+use driftless_core::resolve::path::Path;
+use driftless_core::resolve::{explain, resolve};
+use driftless_fleet::held::Held;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{States, documents, explanation_json, present_state};
+use crate::http::request;
+use crate::v1::resolve::{About, about_now, readable_site};
+use crate::{Api, Caller};
+
+/// Number of values per response.
+const PAGE: usize = 50;
+
+#[derive(Deserialize)]
+struct Question {
+    site: String,
+    namespace: Option<String>,
+    /// Case-insensitive substring that paths must contain.
+    #[serde(default)]
+    search: String,
+    #[serde(default)]
+    offset: usize,
+}
+
+pub(crate) async fn values(
+    State(api): State<Api>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+) -> Result<Json<Value>, StatusError> {
+    let question: Question = request::query(&uri)?;
+    let site = readable_site(&api, &caller, &question.site, question.namespace.as_deref())?;
+    let own = api.clone();
+    // Read the values and their authors in a single read of the replica, so that no write can interleave.
+    api.read(move |held| page(held, &about_now(&own, held, &site)?, &question)).await?.map(Json)
+}
+
+fn page(held: &Held, about: &About, question: &Question) -> Result<Value, StatusError> {
+    let inputs = about.desired.of_many().inputs(&about.site);
+    let resolution = resolve(&inputs);
+    let mut paths = vec![];
+    leaves(&resolution.values, &mut vec![], &mut paths);
+    let search = question.search.trim().to_lowercase();
+    paths.retain(|path| path.to_string().to_lowercase().contains(&search));
+    let mut states = States::new();
+    let mut items = vec![];
+    for path in paths.iter().skip(question.offset).take(PAGE) {
+        let explanation = explain(&inputs, &path.to_string()).map_err(StatusError::internal)?;
+        for document in documents(&about.site.document, &explanation) {
+            if !states.iter().any(|(known, _)| *known == document) {
+                states.extend(present_state(held, about, &document)?.map(|state| (document, state)));
+            }
+        }
+        let mut item = explanation_json(&explanation, &question.site, &states);
+        item["keys"] = json!(path.keys());
+        items.push(item);
+    }
+    let active = about.site.report.as_deref().map(|report| &report["status"]["active"]);
+    Ok(
+        json!({"configHash": resolution.config_hash, "active": active, "apps": resolution.apps, "total": paths.len(), "items": items}),
+    )
+}
+
+/// Collects the paths of all values. A list is one value.
+fn leaves<'a>(value: &'a Value, keys: &mut Vec<&'a str>, paths: &mut Vec<Path>) {
+    let Some(map) = value.as_object().filter(|map| !map.is_empty()) else {
+        return paths.extend(Path::new(keys.iter().copied()));
+    };
+    for (key, value) in map {
+        keys.push(key);
+        leaves(value, keys, paths);
+        keys.pop();
+    }
+}

@@ -1,0 +1,25 @@
+//! Checks that a caller may read a document, a site or a namespace.
+
+use crate::Control;
+use crate::error::{Named, StatusError, named};
+use driftless_core::name::Document;
+use driftless_identity::caller::Caller;
+
+/// Refuses a caller who may not read a document.
+pub fn check_reading(control: &Control, caller: &Caller, document: &Document) -> Result<(), StatusError> {
+    caller
+        .may_read_document(control.local(), document)
+        .map_err(|why| StatusError::forbidden(named(document), &why))
+}
+
+/// Refuses a caller who may not read a site's desired configuration.
+pub fn check_reading_site(control: &Control, caller: &Caller, site: &Document) -> Result<(), StatusError> {
+    check_reading(control, caller, site)?;
+    caller.may_see(control.local(), &site.scope()).map_err(|why| StatusError::forbidden(named(site), &why))
+}
+
+/// Refuses a caller who may not read in a namespace, or in all of them for `None`.
+pub fn check_reading_in(caller: &Caller, namespace: Option<&str>) -> Result<(), StatusError> {
+    let named = Named { plural: "namespaces", kind: "Namespace", name: namespace.unwrap_or_default() };
+    caller.may_list(namespace).map_err(|why| StatusError::forbidden(named, &why))
+}

@@ -1,0 +1,386 @@
+//! API errors as Kubernetes `Status` objects with code, reason and details.
+//!
+//! Every error of the API has this format, so that clients can handle all of them uniformly. The reasons are those of
+//! `meta/v1`.
+
+use axum_core::response::{IntoResponse, Response};
+use driftless_core::name::Document;
+use driftless_identity::AccessError;
+use http::{HeaderValue, StatusCode, header};
+use serde_json::{Value, json};
+
+use crate::kinds::Served;
+use crate::ownership::Conflict;
+
+/// Validation failure of one field of a resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cause {
+    /// Dotted path of the field, such as `spec.priority`.
+    pub field: String,
+    /// Description of the problem.
+    pub message: String,
+}
+
+/// Name of a resource as it appears in error messages: `profiles.driftless.dev "store-base"`.
+#[derive(Debug, Clone, Copy)]
+pub struct Named<'a> {
+    /// Plural, as in the URL.
+    pub plural: &'a str,
+    /// Kind, as in the resource.
+    pub kind: &'a str,
+    /// Name of the resource.
+    pub name: &'a str,
+}
+
+/// Error response, rendered as a Kubernetes `Status` object. A rejected request has changed nothing.
+#[derive(Debug, Clone)]
+pub struct StatusError {
+    code: StatusCode,
+    reason: &'static str,
+    message: String,
+    details: Value,
+    retry_after_s: Option<u32>,
+}
+
+impl StatusError {
+    fn new(code: StatusCode, reason: &'static str, message: impl Into<String>) -> Self {
+        Self { code, reason, message: message.into(), details: Value::Null, retry_after_s: None }
+    }
+
+    fn about(mut self, named: Named<'_>) -> Self {
+        self.details = json!({"name": named.name, "group": crate::GROUP, "kind": named.plural});
+        self
+    }
+
+    /// 400: the request is malformed.
+    pub fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "BadRequest", message)
+    }
+
+    /// 401: the client presented no credential.
+    pub fn unauthorized() -> Self {
+        let message = "no client certificate or bearer token of this fleet; use the kubeconfig of the node's data directory";
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+    }
+
+    /// The client presented a certificate that does not count.
+    pub fn refused_certificate() -> Self {
+        let message = "your certificate was revoked, has expired, or is of another fleet; ask an administrator for a new kubeconfig";
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+    }
+
+    /// 401: the client presented an invalid token.
+    pub fn refused_token(why: &AccessError) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", why.to_string())
+    }
+
+    /// 401: the client's credential was revoked or expired while the request was in progress.
+    pub fn refused_meanwhile() -> Self {
+        let message = "your access was revoked or has expired since the request began";
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+    }
+
+    /// The session of a page is unknown or over.
+    pub fn session_ended() -> Self {
+        let message = "the session has ended, or its link was used already; sign in again";
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+    }
+
+    /// 403: the caller or this node may not perform the operation on the resource.
+    pub fn forbidden(named: Named<'_>, why: &str) -> Self {
+        let name = if named.name.is_empty() { String::new() } else { format!(" {:?}", named.name) };
+        let message = format!("{}.{}{name} is forbidden: {why}", named.plural, crate::GROUP);
+        Self::new(StatusCode::FORBIDDEN, "Forbidden", message).about(named)
+    }
+
+    /// This caller may not use the path.
+    pub fn forbidden_path(path: &str, why: &str) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "Forbidden", format!("{path:?} is forbidden: {why}"))
+    }
+
+    /// 403: this node's own key was revoked, so writes made here would have no effect.
+    pub fn outcast(why: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "Forbidden", why)
+    }
+
+    /// 404: the resource does not exist.
+    pub fn not_found(named: Named<'_>) -> Self {
+        let message = format!("{}.{} {:?} not found", named.plural, crate::GROUP, named.name);
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message).about(named)
+    }
+
+    /// 404: the path does not exist.
+    pub fn no_such_path(path: &str) -> Self {
+        let message = format!("the server could not find the requested resource ({path})");
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message)
+    }
+
+    /// 404 with a custom message, for a missing thing that is not a resource.
+    pub fn absent(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message)
+    }
+
+    /// 422: the request is well-formed but cannot be carried out.
+    pub fn unprocessable(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message)
+    }
+
+    /// 405: the path exists but does not support the method.
+    pub fn method_not_allowed(why: impl Into<String>) -> Self {
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", why)
+    }
+
+    /// 409: the resource to create already exists.
+    pub fn already_exists(named: Named<'_>) -> Self {
+        let message = format!("{}.{} {:?} already exists", named.plural, crate::GROUP, named.name);
+        Self::new(StatusCode::CONFLICT, "AlreadyExists", message).about(named)
+    }
+
+    /// 409: the resource has changed since the client read it.
+    pub fn conflict(named: Named<'_>) -> Self {
+        let message = format!(
+            "operation cannot be fulfilled on {}.{} {:?}: the object has been modified; please apply your changes to the latest version and try again",
+            named.plural,
+            crate::GROUP,
+            named.name
+        );
+        Self::new(StatusCode::CONFLICT, "Conflict", message).about(named)
+    }
+
+    /// 409: a server-side apply would change fields that other field managers own.
+    pub(crate) fn apply_conflict(conflicts: &[Conflict]) -> Self {
+        let message = match conflicts {
+            [one] => format!("Apply failed with 1 conflict: conflict with {}: {}", one.manager, one.field),
+            many => {
+                let mut lines: Vec<String> = vec![];
+                let mut last = None;
+                for Conflict { manager, field } in many {
+                    if last.replace(manager) != Some(manager) {
+                        lines.push(format!("conflicts with {manager}:"));
+                    }
+                    lines.push(format!("- {field}"));
+                }
+                format!("Apply failed with {} conflicts: {}", many.len(), lines.join("\n"))
+            }
+        };
+        let cause = |conflict: &Conflict| {
+            json!({
+                "reason": "FieldManagerConflict",
+                "message": format!("conflict with {}", conflict.manager),
+                "field": conflict.field,
+            })
+        };
+        let mut error = Self::new(StatusCode::CONFLICT, "Conflict", message);
+        error.details = json!({"causes": conflicts.iter().map(cause).collect::<Vec<_>>()});
+        error
+    }
+
+    /// 410: the `resourceVersion` is too old, or from another replica or an earlier run of this node.
+    pub fn expired(why: impl Into<String>) -> Self {
+        Self::new(StatusCode::GONE, "Expired", why)
+    }
+
+    /// 412: an entry is not at the version that the client expects.
+    pub fn precondition_failed(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", message)
+    }
+
+    /// 409: the request conflicts with the state of an entry or of the fleet.
+    pub fn conflicting(reason: &'static str, message: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, reason, message)
+    }
+
+    /// 422: the resource violates its schema.
+    pub fn invalid(named: Named<'_>, causes: Vec<Cause>) -> Self {
+        let said: Vec<String> =
+            causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
+        let message = match said.as_slice() {
+            [] => format!("{} {:?} is invalid", named.kind, named.name),
+            [one] => format!("{} {:?} is invalid: {one}", named.kind, named.name),
+            many => format!("{} {:?} is invalid: [{}]", named.kind, named.name, many.join(", ")),
+        };
+        let causes: Vec<Value> = causes
+            .into_iter()
+            .map(|cause| {
+                json!({"reason": "FieldValueInvalid", "message": cause.message, "field": cause.field})
+            })
+            .collect();
+        let mut error = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message).about(named);
+        error.details["kind"] = json!(named.kind);
+        error.details["causes"] = Value::Array(causes);
+        error
+    }
+
+    /// The parameters of a request are invalid. `kind` is their name in Kubernetes, such as `PatchOptions`.
+    pub fn invalid_options(kind: &str, causes: Vec<Cause>) -> Self {
+        let mut error = Self::invalid(Named { plural: kind, kind, name: "" }, causes);
+        error.details["group"] = json!("meta.k8s.io");
+        if let Some(details) = error.details.as_object_mut() {
+            details.remove("name");
+        }
+        error
+    }
+
+    /// 403: the change affects more sites than the limit allows.
+    pub fn too_many_sites(message: impl Into<String>) -> Self {
+        // Not 409, because clients automatically retry after a conflict.
+        let mut error = Self::new(StatusCode::FORBIDDEN, "Forbidden", message);
+        error.details = json!({"causes": [{"reason": "TooManySites", "field": "maxSites"}]});
+        error
+    }
+
+    /// 413: the request exceeds the size limit that `limit` describes.
+    pub fn too_large(limit: &str) -> Self {
+        let message = format!("request is too large: {limit}");
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "RequestEntityTooLarge", message)
+    }
+
+    /// 415: the request's content type is not supported.
+    pub fn unsupported_media_type(found: &str, accepted: &str) -> Self {
+        let message = format!("content type {found:?} is not supported here; send one of: {accepted}");
+        Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType", message)
+    }
+
+    /// The client takes no media type that the Kubernetes API of this node writes.
+    pub fn not_acceptable() -> Self {
+        let message = "only the following media types are accepted: application/json, application/yaml; a watch \
+                       comes as application/json";
+        Self::new(StatusCode::NOT_ACCEPTABLE, "NotAcceptable", message)
+    }
+
+    /// 429 with `Retry-After`: the request exceeds the concurrency or capacity limit that `limit` describes.
+    pub fn too_many_requests(limit: &str) -> Self {
+        let mut error = Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", limit);
+        error.retry_after_s = Some(1);
+        error
+    }
+
+    /// 503: this node cannot currently serve the request.
+    pub fn unavailable(why: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", why)
+    }
+
+    /// 503 with `Retry-After`: this node cannot serve the request yet, but a retry may succeed.
+    pub fn not_yet(why: impl Into<String>) -> Self {
+        Self { retry_after_s: Some(1), ..Self::unavailable(why) }
+    }
+
+    /// 507: this node's disk is full, so it accepts no writes.
+    pub fn no_room(why: impl Into<String>) -> Self {
+        Self::new(StatusCode::INSUFFICIENT_STORAGE, "ServiceUnavailable", why)
+    }
+
+    /// 500: a storage failure or a violated invariant on this node.
+    pub fn internal(what: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", format!("internal error: {what}"))
+    }
+
+    /// Adds a text to the message.
+    pub fn with_more(mut self, more: &str) -> Self {
+        self.message.push_str(more);
+        self
+    }
+
+    /// Returns the HTTP status.
+    pub fn code(&self) -> StatusCode {
+        self.code
+    }
+
+    /// Returns the `meta/v1` reason, such as `NotFound`.
+    pub fn reason(&self) -> &'static str {
+        self.reason
+    }
+
+    /// Returns the message.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns the `Status` object.
+    pub fn to_json(&self) -> Value {
+        let mut status = json!({
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Failure",
+            "message": self.message,
+            "reason": self.reason,
+            "code": self.code.as_u16(),
+        });
+        if !self.details.is_null() {
+            status["details"] = self.details.clone();
+        }
+        if let Some(seconds) = self.retry_after_s {
+            // Indexing creates the object if there are no details yet.
+            status["details"]["retryAfterSeconds"] = json!(seconds);
+        }
+        status
+    }
+}
+
+impl std::fmt::Display for StatusError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ({})", self.message, self.reason)
+    }
+}
+
+impl std::error::Error for StatusError {}
+
+impl IntoResponse for StatusError {
+    fn into_response(self) -> Response {
+        let mut response =
+            (self.code, [(header::CONTENT_TYPE, "application/json")], self.to_json().to_string())
+                .into_response();
+        if let Some(seconds) = self.retry_after_s {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if self.code == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}
+
+/// Returns the name of a document for messages.
+pub fn named(document: &Document) -> Named<'_> {
+    Named {
+        plural: Served::by_kind(document.kind()).plural,
+        kind: document.kind().name(),
+        name: document.name(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORE_BASE: Named<'_> = Named { plural: "profiles", kind: "Profile", name: "store-base" };
+
+    #[test]
+    fn a_missing_profile_is_named_in_full() {
+        let status = StatusError::not_found(STORE_BASE).to_json();
+        assert_eq!(status["message"], "profiles.driftless.dev \"store-base\" not found");
+        assert_eq!(status["reason"], "NotFound");
+        assert_eq!(status["code"], 404);
+        assert_eq!(status["details"]["kind"], "profiles");
+    }
+
+    #[test]
+    fn an_invalid_profile_lists_every_cause() {
+        let cause = |field: &str| Cause { field: field.into(), message: "required".into() };
+        let status =
+            StatusError::invalid(STORE_BASE, vec![cause("spec.priority"), cause("spec.selector")]).to_json();
+        assert_eq!(status["code"], 422);
+        assert_eq!(status["details"]["causes"].as_array().map(Vec::len), Some(2));
+        assert_eq!(
+            status["message"],
+            "Profile \"store-base\" is invalid: [spec.priority: required, spec.selector: required]"
+        );
+    }
+
+    #[test]
+    fn a_busy_node_says_when_to_come_back() {
+        let response = StatusError::too_many_requests("256 requests at once").into_response();
+        assert_eq!(response.headers()[header::RETRY_AFTER], "1");
+    }
+}

@@ -1,0 +1,372 @@
+//! Per-kind change feeds: the watch cache behind lists, gets and watches.
+//!
+//! An object is re-rendered only when something that it depends on changes. If the result differs for clients, the
+//! change gets the next number from a node-wide counter. That number is the `resourceVersion`, so a watch can resume
+//! from any version that a client has seen.
+//!
+//! A feed is created when a client first requests its kind. It has no background task: readers update it on demand and
+//! share the work, and a get updates only the requested object. [`changes`] contains the state machine, and [`source`]
+//! reads the replica.
+
+pub mod changes;
+pub mod object;
+pub mod source;
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::View;
+use driftless_fleet::held::Held;
+use serde_json::Value;
+use tokio::sync::{Mutex as Turn, watch as signal};
+use tokio::time::Instant;
+use tracing::{Instrument as _, trace_span};
+
+use self::changes::{Changes, Expired, Numbers, Object};
+use self::object::{Name, opening};
+use self::source::Source;
+use crate::Control;
+use crate::GROUP_VERSION;
+use crate::error::StatusError;
+use crate::feed::object::as_it_was;
+use crate::read_model::statuses::{Statuses, is_computed};
+use crate::resource_version::Versions;
+use crate::threads::to_the_end;
+
+/// The feeds of a node, and the versions that they give.
+pub struct Feeds {
+    versions: Versions,
+    numbers: Numbers,
+    started: Mutex<BTreeMap<Subject, Arc<Feed>>>,
+}
+
+/// The feed of one kind.
+pub struct Feed {
+    subject: Subject,
+    changes: RwLock<Changes>,
+    /// Update state, locked so that only one reader at a time updates the feed.
+    source: Turn<Source>,
+    reached: Mutex<Reached>,
+    /// The value of [`Control::count_repairs`] up to which the feed shows repaired documents.
+    repairs: AtomicU64,
+    /// Wakes watches after an update with changes.
+    news: signal::Sender<u64>,
+    /// Whether a client has asked to watch it.
+    pub is_watched: AtomicBool,
+}
+
+/// How up to date a feed is.
+#[derive(Debug, Clone, Copy, Default)]
+struct Reached {
+    /// Log position up to which the feed reflects documents; `None` before the first update.
+    documents: Option<u64>,
+    /// Log position up to which the feed reflects computed statuses.
+    statuses: Option<u64>,
+    /// Time at which statuses must be refreshed even without a write; `None` for kinds without a computed status.
+    next_look: Option<Instant>,
+}
+
+/// Consistency that a reader requires from a feed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Need {
+    /// All durable documents, each with the status that it had when the feed took it, or a later one.
+    Written,
+    /// All durable documents. Computed statuses are at most a second old.
+    Documents,
+    /// All durable documents, and the statuses that follow from them. Presence is at most a second old.
+    Statuses,
+    /// Like `Statuses`, plus the current presence of this site.
+    Site(Document),
+}
+
+impl Feeds {
+    /// Makes the feeds of a node whose log has these versions.
+    pub fn new(log: Versions) -> Self {
+        // The standard library draws its hash keys from the system's random source. Each start of a node gives other
+        // versions, because it counts from the beginning.
+        let versions = Versions::other_than(log, RandomState::new().hash_one(()));
+        Self { versions, numbers: Numbers::default(), started: Mutex::default() }
+    }
+
+    /// Returns the versions of all feeds.
+    pub fn versions(&self) -> Versions {
+        self.versions
+    }
+
+    /// Returns the log position from which a client misses nothing that followed this number.
+    pub fn position_of(&self, number: u64) -> Option<u64> {
+        let started: Vec<Arc<Feed>> = self.lock().values().cloned().collect();
+        started.iter().filter_map(|feed| feed.changes().position_of(number)).min()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Subject, Arc<Feed>>> {
+        self.started.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Control {
+    /// Returns the feed of a kind.
+    pub fn feed(&self, subject: Subject) -> Arc<Feed> {
+        let feeds = self.feeds();
+        let start = || Arc::new(Feed::new(subject, &feeds.numbers, *self.node().positions().borrow()));
+        Arc::clone(feeds.lock().entry(subject).or_insert_with(start))
+    }
+
+    /// Converts a `resourceVersion` precondition to the log position of the document state that the client read. An
+    /// empty string means no precondition.
+    ///
+    /// If the document has changed since, the result is 0, which is no position of a document. A change of the
+    /// computed status alone does not count.
+    pub fn position_read(&self, document: &Document, version: &str) -> Result<Option<u64>, StatusError> {
+        let feeds = self.feeds();
+        match feeds.versions.parse(version) {
+            Ok(Some(number)) => {
+                let feed = self.feed(Subject::Documents(document.kind()));
+                Ok(Some(feed.changes().read_at(&Name::of(document), number).unwrap_or_default()))
+            }
+            // Versions from history and time-travel reads are log positions.
+            Err(error) if error.reason() == "Expired" => self.versions().parse(version),
+            other => other,
+        }
+    }
+}
+
+/// A resource after a write, as clients see it.
+pub struct AfterWrite {
+    /// The resource as JSON.
+    pub text: String,
+    /// Its computed status as JSON; `None` for kinds without one.
+    pub status: Option<Arc<str>>,
+}
+
+/// Renders a resource after a write on this node, as clients now see it.
+///
+/// Another write may have followed. A dry run shows what the write would make, with the version that it leaves.
+pub async fn after_write(
+    control: &Control,
+    view: &View,
+    is_dry_run: bool,
+) -> Result<AfterWrite, StatusError> {
+    let feed = control.feed(Subject::Documents(view.document.kind()));
+    // The feed computes a status together with a new state. A write that changed nothing has none.
+    let is_news = feed.reached().documents < Some(view.version);
+    feed.catch_up(control, if is_news { Need::Written } else { Need::Documents }).await?;
+    let versions = control.feeds().versions();
+    let object = feed.changes().object(&Name::of(&view.document)).cloned();
+    if let Some(object) = object.as_ref().filter(|_| !is_dry_run) {
+        let mut text = String::new();
+        object.write_to(&mut text, &feed.opening(), versions);
+        return Ok(AfterWrite { text, status: object.state.status.clone() });
+    }
+    // A resource that the write deleted gets the feed's newest version.
+    let gone = Some(feed.changes().last()).filter(|_| !is_dry_run);
+    let version = object.map(|object| object.number).or(gone).map(|number| versions.format(number));
+    let mut resource = as_it_was(control, view);
+    if let Some(metadata) = resource["metadata"].as_object_mut() {
+        metadata.remove("resourceVersion");
+        metadata.extend(version.map(|version| ("resourceVersion".to_owned(), version.into())));
+    }
+    let durable = *control.node().positions().borrow();
+    if let Some((_, status)) =
+        Statuses::default().of(control, std::slice::from_ref(view), durable).await?.pop()
+    {
+        resource["status"] = status;
+    }
+    Ok(AfterWrite {
+        text: resource.to_string(),
+        status: resource.get("status").map(|status| status.to_string().into()),
+    })
+}
+
+impl Feed {
+    fn new(subject: Subject, numbers: &Numbers, position: u64) -> Self {
+        Self {
+            subject,
+            changes: RwLock::new(Changes::new(numbers, position)),
+            source: Turn::default(),
+            reached: Mutex::default(),
+            repairs: AtomicU64::new(0),
+            news: signal::Sender::new(0),
+            is_watched: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns what the feed contains.
+    pub fn subject(&self) -> Subject {
+        self.subject
+    }
+
+    /// Returns the objects and their last changes, as of the last update.
+    pub fn changes(&self) -> RwLockReadGuard<'_, Changes> {
+        self.changes.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn changes_mut(&self) -> RwLockWriteGuard<'_, Changes> {
+        self.changes.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a wake-up for each update with changes.
+    pub fn news(&self) -> signal::Receiver<u64> {
+        self.news.subscribe()
+    }
+
+    /// Returns the text before the version of each object.
+    pub fn opening(&self) -> String {
+        opening(self.subject.api_version(), self.subject.name())
+    }
+
+    /// Updates the feed to the consistency that `need` requires. Returns the time at which a watch should call this
+    /// again even if nothing is written.
+    ///
+    /// Costs what changed. Concurrent readers wait for one update, and share its result.
+    pub async fn catch_up(
+        self: &Arc<Self>,
+        control: &Control,
+        need: Need,
+    ) -> Result<Option<Instant>, StatusError> {
+        let repairs = control.count_repairs().await?;
+        let is_repaired = self.repairs.load(Ordering::Acquire) < repairs;
+        let durable = *control.node().positions().borrow();
+        let reached = self.reached();
+        let is_of_documents = matches!(need, Need::Written | Need::Documents);
+        let position = if is_of_documents { reached.documents } else { reached.statuses };
+        let is_recent = need == Need::Written || reached.next_look.is_none_or(|at| Instant::now() < at);
+        if position >= Some(durable) && is_recent && !is_repaired && !matches!(need, Need::Site(_)) {
+            return Ok(reached.next_look);
+        }
+        let (feed, control) = (Arc::clone(self), control.clone());
+        let update = async move {
+            let mut turn = feed.source.lock().await;
+            // After a failure or a repair, the state is reset, so the next update compares all objects.
+            let mut source = std::mem::take(&mut *turn);
+            if feed.repairs.load(Ordering::Acquire) < repairs {
+                source = Source::default();
+            }
+            let reached = source.catch_up(&control, &feed, need, durable).await?;
+            *turn = source;
+            *feed.reached.lock().unwrap_or_else(PoisonError::into_inner) = reached;
+            feed.repairs.fetch_max(repairs, Ordering::Release);
+            feed.tell_watches();
+            Ok(reached.next_look)
+        };
+        to_the_end(update.instrument(trace_span!("answer"))).await?
+    }
+
+    /// Brings one object up to date as [`Need::Statuses`] would, and returns it. Costs that object, whatever else changed.
+    pub async fn one(
+        self: &Arc<Self>,
+        control: &Control,
+        document: &Document,
+    ) -> Result<Option<Arc<Object>>, StatusError> {
+        let name = Name::of(document);
+        let object = || self.changes().object(&name).cloned();
+        if self.repairs.load(Ordering::Acquire) < control.count_repairs().await? {
+            self.catch_up(control, Need::Statuses).await?;
+        }
+        let durable = *control.node().positions().borrow();
+        let reached = self.reached();
+        if reached.statuses >= Some(durable) && reached.next_look.is_none_or(|at| Instant::now() < at) {
+            return Ok(object());
+        }
+        let mut newer = None;
+        if reached.documents < Some(durable) {
+            let (own, shown) = (document.clone(), object().map(|object| object.state.position));
+            let read =
+                move |held: &Held| (held.version(&own) != shown).then(|| (held.get(&own), held.position()));
+            match control.read_briefly(read).await? {
+                None if shown.is_none() => return Ok(None),
+                None => {}
+                Some((Ok(Some(view)), position)) => newer = Some((view, position)),
+                // A deletion or a damaged document takes the usual way.
+                Some(_) => return self.catch_up(control, Need::Statuses).await.map(|_| object()),
+            }
+        }
+        let (feed, own, document) = (Arc::clone(self), control.clone(), document.clone());
+        let update = async move {
+            let is_done = feed.source.lock().await.catch_up_one(&own, &feed, &document, newer, durable).await;
+            feed.tell_watches();
+            is_done
+        };
+        if !to_the_end(update).await?? {
+            self.catch_up(control, Need::Statuses).await?;
+        }
+        Ok(object())
+    }
+
+    fn tell_watches(&self) {
+        let last = self.changes().last();
+        self.news.send_if_modified(|told| std::mem::replace(told, last) != last);
+    }
+
+    /// Returns whether the node computes statuses for these objects.
+    fn has_statuses(&self) -> bool {
+        matches!(self.subject, Subject::Documents(kind) if is_computed(kind))
+    }
+
+    fn reached(&self) -> Reached {
+        *self.reached.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the answer for a version whose changes a feed has dropped.
+pub fn expired(_: Expired) -> StatusError {
+    StatusError::expired("the resourceVersion is too old; list again")
+}
+
+impl Object {
+    /// Returns the metadata that selectors read, at its place in the resource.
+    pub fn selectable(&self) -> &Value {
+        &self.state.written.selectable
+    }
+
+    /// Returns the resource, as it was at this version.
+    pub fn to_json(&self, feed: &Feed, version: &str) -> Value {
+        let mut text = String::new();
+        self.state.write_to(&mut text, &feed.opening(), version);
+        serde_json::from_str(&text).expect("a feed stores valid JSON")
+    }
+
+    /// Returns the resource without a computed status, with its own version.
+    pub fn written_json(&self, feed: &Feed, versions: Versions) -> Value {
+        let mut resource = self.to_json(feed, &versions.format(self.number));
+        if let Some(fields) = resource.as_object_mut().filter(|_| self.state.status.is_some()) {
+            fields.remove("status");
+        }
+        resource
+    }
+
+    /// Adds the JSON of the object to `out`, with its own version.
+    pub fn write_to(&self, out: &mut String, opening: &str, versions: Versions) {
+        self.state.write_to(out, opening, &versions.format(self.number));
+    }
+}
+
+/// What lists and watches are about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// Namespaces, which are no documents.
+    Namespaces,
+    /// Documents of a kind.
+    Documents(Kind),
+}
+
+impl Subject {
+    /// Returns the field `apiVersion` of each object.
+    pub fn api_version(self) -> &'static str {
+        match self {
+            Self::Namespaces => "v1",
+            Self::Documents(_) => GROUP_VERSION,
+        }
+    }
+
+    /// Returns the field `kind` of each object.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Namespaces => "Namespace",
+            Self::Documents(kind) => kind.name(),
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! `POST /v1/impact` computes the blast radius of planned resources: which sites' configurations would change, and how.
+//!
+//! Nothing is stored. Sites whose labels rule out any effect are skipped. The others are resolved with and without the
+//! change, and [`driftless_core::resolve::impact`] compares the results.
+
+mod tally;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::{Inputs, Reach, Standing, impact, impact_unmasked};
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use driftless_fleet::inputs::{NamespaceInputs, Reaches, SiteFacts};
+use serde_json::Value;
+
+use crate::Control;
+use crate::error::StatusError;
+use crate::read_model::sites::{SitesFacts, every_fact};
+use crate::threads::blocking;
+use crate::write::enforcement;
+use crate::write::site_limits::SITES_NAMED_MAX;
+use crate::write::site_limits::{Limits, MaxSites};
+
+pub use tally::{Effect, Tally};
+
+/// A document and its planned resource; `None` for a planned deletion.
+pub type Planned = (Document, Option<Value>);
+
+/// Refuses changes that together reach too many sites of a namespace. Returns the limits, and the number of these sites.
+pub async fn check_together(
+    control: &Control,
+    namespace: &str,
+    planned: Vec<Planned>,
+    limits: Limits,
+) -> Result<(Limits, usize), StatusError> {
+    let resources = planned.iter().filter_map(|(_, resource)| resource.as_ref());
+    let limits = resources.fold(limits, Limits::permitted_by);
+    let comparison = Comparison::collect(control, namespace, planned).await?;
+    let own = control.clone();
+    blocking(move || Ok((limits, comparison.within(&own, limits)?.len()))).await?
+}
+
+/// Returns the limits on changes in a namespace.
+pub async fn limits_in(
+    control: &Control,
+    namespace: &str,
+    asked: Option<MaxSites>,
+) -> Result<Limits, StatusError> {
+    let namespace = namespace.to_owned();
+    control.read(move |held| Limits::of(held, &namespace, asked)).await?
+}
+
+/// A site whose configuration would change.
+#[derive(Debug)]
+pub struct Changed<'a> {
+    /// The site.
+    pub site: &'a Document,
+    /// How its configuration would change.
+    pub effect: Effect,
+    /// Reason why the site would not resolve.
+    pub why: Option<String>,
+}
+
+/// A namespace before and after the planned change.
+pub struct Comparison {
+    before: Arc<NamespaceInputs>,
+    after: NamespaceInputs,
+    /// Objects of the namespace that would change.
+    objects: Vec<Document>,
+    /// Sites whose own `Site` resource would change.
+    sites: BTreeMap<Document, Option<Value>>,
+    /// The sites to compare.
+    pub facts: SitesFacts,
+}
+
+/// Returns whether a change of this document can affect the configuration of more than one site.
+pub fn concerns_many(document: &Document) -> bool {
+    match document.kind() {
+        Kind::Profile | Kind::App | Kind::Release => true,
+        Kind::Override => document.owner().is_none(),
+        _ => false,
+    }
+}
+
+impl Comparison {
+    /// Collects the inputs of a comparison, on the owner's thread.
+    pub async fn collect(
+        control: &Control,
+        namespace: &str,
+        planned: Vec<Planned>,
+    ) -> Result<Self, StatusError> {
+        let of = namespace.to_owned();
+        let own = control.clone();
+        let read = control.read(move |held| Self::of(&own, held, &of, planned));
+        let mut change = read.await?.map_err(StatusError::internal)?;
+        change.facts = every_fact(control, namespace).await?;
+        Ok(change)
+    }
+
+    /// Collects the inputs of a comparison without the sites, which are read separately.
+    pub fn of(
+        control: &Control,
+        held: &Held,
+        namespace: &str,
+        planned: Vec<Planned>,
+    ) -> Result<Self, StoreError> {
+        let before = control.inputs(held, namespace)?;
+        let is_site = |(document, _): &Planned| document.kind() == Kind::Site;
+        let (sites, others): (Vec<Planned>, Vec<Planned>) = planned.into_iter().partition(is_site);
+        let objects = others.iter().map(|(document, _)| document.clone()).collect();
+        let after = control.inputs_with(held, &before, others)?;
+        let sites = sites.into_iter().collect();
+        Ok(Self { before, after, objects, sites, facts: SitesFacts::default() })
+    }
+
+    /// Adds the sites.
+    pub fn with_sites(self, facts: SitesFacts) -> Self {
+        Self { facts, ..self }
+    }
+
+    /// Refuses overrides of many sites that write to a path enforced by a profile, in the planned state.
+    pub(crate) fn check_bounds(&self, control: &Control) -> Result<(), StatusError> {
+        let sites: Vec<&SiteFacts> = self.facts.values().map(Arc::as_ref).collect();
+        let wide = |document: &&Document| document.kind() == Kind::Override && document.owner().is_none();
+        for document in self.objects.iter().filter(wide) {
+            let Some(spec) = self.after.spec(document) else { continue };
+            enforcement::check_at_all(control, document, spec, &self.after, &sites)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a planned selector override matches no site.
+    pub(crate) fn has_idle_override(&self) -> bool {
+        let is_idle = |document: &Document| {
+            let Some(spec) = self.after.spec(document).filter(|_| document.kind() == Kind::Override) else {
+                return false;
+            };
+            let reach = Reach::of_override(document.name(), spec);
+            document.owner().is_none() && !self.facts.values().any(|site| reach.includes(&site.subject()))
+        };
+        self.objects.iter().any(is_idle)
+    }
+
+    /// Returns the current objects of the namespace.
+    pub fn before(&self) -> &NamespaceInputs {
+        &self.before
+    }
+
+    /// Returns the number of sites in the namespace.
+    pub fn sites_total(&self) -> usize {
+        self.facts.len()
+    }
+
+    /// Returns the sites whose configuration would change, without details of masked paths.
+    pub fn changed(&self, control: &Control) -> Vec<Changed<'_>> {
+        let parts = self.each(control, |changed: &mut Vec<Changed<'_>>, site, pair| match pair {
+            Pair::Both(before, after) => {
+                let impact = impact_unmasked(before, after);
+                let why = match &impact.after {
+                    Standing::Failed(failure) => Some(failure.to_string()),
+                    Standing::Resolved | Standing::NoProfile => None,
+                };
+                changed.extend(Effect::of(&impact).map(|effect| Changed { site, effect, why }));
+            }
+            Pair::Created => {}
+            Pair::Deleted => changed.push(Changed { site, effect: Effect::Deleted, why: None }),
+        });
+        parts.into_iter().flatten().collect()
+    }
+
+    /// Returns these sites, unless they are too many.
+    pub fn within(&self, control: &Control, limits: Limits) -> Result<Vec<Changed<'_>>, StatusError> {
+        let changed = self.changed(control);
+        let first: Vec<String> =
+            changed.iter().take(SITES_NAMED_MAX).map(|first| first.site.name().to_owned()).collect();
+        limits.check(changed.len(), self.sites_total(), &first).map(|()| changed)
+    }
+
+    /// Adds all changes of this namespace to a tally.
+    pub fn tally(&self, control: &Control, mut tally: Tally) -> Tally {
+        let now_ms = control.now_ms();
+        let is_offline = |site: &Document| {
+            let presence = control.node().presence(site.namespace(), site.name());
+            presence.cut_by_operator || !matches!(presence.phase(now_ms), "Fresh" | "Stale")
+        };
+        let parts = self.each(control, |part: &mut Tally, site, pair| match pair {
+            Pair::Both(before, after) => {
+                let impact = impact(before, after);
+                // Most sites that a selector reaches do not change.
+                let is_offline = !impact.is_none() && is_offline(site);
+                part.add(site, is_offline, impact);
+            }
+            Pair::Created => part.note(site, false, Effect::Created, 0, None),
+            Pair::Deleted => part.note(site, is_offline(site), Effect::Deleted, 0, None),
+        });
+        parts.into_iter().for_each(|part| tally.append(part));
+        tally
+    }
+
+    /// Visits the sites that the change may affect, in parallel chunks, and returns one accumulator per chunk in order.
+    fn each<'a, R: Default + Send>(
+        &'a self,
+        control: &Control,
+        visit: impl Fn(&mut R, &'a Document, Pair<'_>) + Sync,
+    ) -> Vec<R> {
+        let reaches = Reaches::of(&self.before, &self.after, &self.objects);
+        let before = self.before.of_many();
+        let after = self.after.of_many();
+        let there = self.facts.iter().map(|(site, facts)| match self.sites.get(site) {
+            None => (site, Case::Same(facts)),
+            Some(None) => (site, Case::Deleted),
+            Some(Some(resource)) => {
+                (site, Case::Changed(facts, Box::new(facts.as_ref().clone().with(resource.clone()))))
+            }
+        });
+        let is_new = |(site, resource): &(&Document, &Option<Value>)| {
+            resource.is_some() && !self.facts.contains_key(*site)
+        };
+        let new = self.sites.iter().filter(is_new).map(|(site, _)| (site, Case::Created));
+        let cases: Vec<(&Document, Case<'_>)> = there.chain(new).collect();
+        control.threads().spread(&cases, |cases| {
+            let mut part = R::default();
+            for (site, case) in cases {
+                match case {
+                    Case::Same(facts) => {
+                        let inputs = before.inputs(facts);
+                        if reaches.include(&inputs) {
+                            visit(&mut part, site, Pair::Both(&inputs, &after.inputs(facts)));
+                        }
+                    }
+                    Case::Changed(facts, changed) => {
+                        visit(&mut part, site, Pair::Both(&before.inputs(facts), &after.inputs(changed)));
+                    }
+                    Case::Created => visit(&mut part, site, Pair::Created),
+                    Case::Deleted => visit(&mut part, site, Pair::Deleted),
+                }
+            }
+            part
+        })
+    }
+}
+
+/// Effect of the change on a `Site` resource.
+enum Case<'a> {
+    Same(&'a SiteFacts),
+    Changed(&'a SiteFacts, Box<SiteFacts>),
+    Created,
+    Deleted,
+}
+
+/// A site's resolution inputs before and after the change.
+enum Pair<'a> {
+    Both(&'a Inputs<'a>, &'a Inputs<'a>),
+    Created,
+    Deleted,
+}

@@ -1,0 +1,372 @@
+//! Aggregates the effects of a change over many sites. Counts are exact, and lists are truncated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::name::Document;
+use driftless_core::resolve::{Impact, Masked, PathChange, Standing};
+use serde_json::{Value, json};
+
+use crate::write::site_limits::SITES_NAMED_MAX;
+
+/// Maximum number of listed sites.
+pub(super) const SITES_LISTED_MAX: usize = 1_000;
+/// Maximum number of listed paths. Paths with the most sites come first.
+pub(super) const PATHS_LISTED_MAX: usize = 500;
+/// Maximum number of listed masking overrides. Those with the most sites come first.
+const MASKING_LISTED_MAX: usize = 200;
+/// Maximum number of listed paths per masking override.
+const MASKED_PATHS_MAX: usize = 20;
+/// Maximum length of a displayed value, in characters. Longer ones are truncated.
+const VALUE_CHARS_MAX: usize = 200;
+
+/// Effect of a change on a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// The site gets another desired configuration.
+    Changes,
+    /// The site resolves now, and would not.
+    Fails,
+    /// The site does not resolve now, and would.
+    Recovers,
+    /// No profile would match the site any more.
+    LosesProfiles,
+    /// The site would be created.
+    Created,
+    /// The site would be deleted.
+    Deleted,
+}
+
+/// Aggregated effects of a change on all sites.
+#[derive(Debug, Default)]
+pub struct Tally {
+    changed: usize,
+    offline: usize,
+    effects: BTreeMap<Effect, usize>,
+    listed: Vec<Value>,
+    paths: BTreeMap<(String, &'static str), Group>,
+    masking: BTreeMap<String, Mask>,
+}
+
+/// Aggregate over the sites at which one path is added, changed or removed.
+#[derive(Debug)]
+struct Group {
+    sites: usize,
+    before: Option<Value>,
+    after: Option<Value>,
+    varies: bool,
+}
+
+/// Changed paths that one override masks.
+#[derive(Debug, Default)]
+struct Mask {
+    sites: usize,
+    paths: BTreeSet<String>,
+    left_out: bool,
+}
+
+impl Effect {
+    const ALL: [Self; 6] =
+        [Self::Changes, Self::Fails, Self::Recovers, Self::LosesProfiles, Self::Created, Self::Deleted];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Changes => "Changes",
+            Self::Fails => "Fails",
+            Self::Recovers => "Recovers",
+            Self::LosesProfiles => "LosesProfiles",
+            Self::Created => "Created",
+            Self::Deleted => "Deleted",
+        }
+    }
+
+    /// Returns the effect on a site that exists both before and after; `None` if there is none. A site that merely
+    /// fails for a different reason keeps its active configuration, so that is no effect.
+    pub(super) fn of(impact: &Impact) -> Option<Self> {
+        match (&impact.before, &impact.after) {
+            (Standing::Failed(_), Standing::Failed(_)) => None,
+            (_, Standing::Failed(_)) => Some(Self::Fails),
+            (Standing::Failed(_), _) => Some(Self::Recovers),
+            (Standing::NoProfile, Standing::NoProfile) => None,
+            (Standing::Resolved, Standing::Resolved) if impact.paths.is_empty() => None,
+            (_, Standing::NoProfile) => Some(Self::LosesProfiles),
+            (_, Standing::Resolved) => Some(Self::Changes),
+        }
+    }
+}
+
+impl Tally {
+    /// Adds a site that exists before and after.
+    pub(super) fn add(&mut self, site: &Document, is_offline: bool, impact: Impact) {
+        let effect = Effect::of(&impact);
+        for Masked { path, overrides } in impact.masked {
+            for name in overrides {
+                self.masking.entry(name).or_default().add(&path);
+            }
+        }
+        let Some(effect) = effect else { return };
+        let why = match &impact.after {
+            Standing::Failed(failure) => Some(failure.to_string()),
+            Standing::Resolved | Standing::NoProfile => None,
+        };
+        self.note(site, is_offline, effect, impact.paths.len(), why);
+        impact.paths.into_iter().for_each(|change| self.add_path(change));
+    }
+
+    /// Adds a site and its effect.
+    pub(super) fn note(
+        &mut self,
+        site: &Document,
+        is_offline: bool,
+        effect: Effect,
+        paths: usize,
+        why: Option<String>,
+    ) {
+        *self.effects.entry(effect).or_default() += 1;
+        // A new site has no active configuration that could change.
+        if effect != Effect::Created {
+            self.changed += 1;
+            self.offline += usize::from(is_offline);
+        }
+        if self.listed.len() < SITES_LISTED_MAX {
+            self.listed.push(json!({
+                "namespace": site.namespace(),
+                "name": site.name(),
+                "effect": effect.name(),
+                "offline": is_offline,
+                "paths": paths,
+                "why": why,
+            }));
+        }
+    }
+
+    /// Merges in the tally of a subsequent chunk of sites.
+    pub(super) fn append(&mut self, later: Self) {
+        self.changed += later.changed;
+        self.offline += later.offline;
+        for (effect, sites) in later.effects {
+            *self.effects.entry(effect).or_default() += sites;
+        }
+        let room = SITES_LISTED_MAX.saturating_sub(self.listed.len());
+        self.listed.extend(later.listed.into_iter().take(room));
+        for (key, group) in later.paths {
+            match self.paths.get_mut(&key) {
+                Some(known) => known.append(&group),
+                None => drop(self.paths.insert(key, group)),
+            }
+        }
+        for (name, mask) in later.masking {
+            self.masking.entry(name).or_default().append(mask);
+        }
+    }
+
+    /// Returns the number of changed sites.
+    pub fn changed(&self) -> usize {
+        self.changed
+    }
+
+    /// Returns the names of the first few changed sites.
+    pub fn first(&self) -> Vec<String> {
+        let changing = self.listed.iter().filter(|site| site["effect"] != Effect::Created.name());
+        let names = changing.filter_map(|site| site["name"].as_str().map(str::to_owned));
+        names.take(SITES_NAMED_MAX).collect()
+    }
+
+    fn add_path(&mut self, change: PathChange) {
+        let PathChange { path, before, after } = change;
+        let kind = match (&before, &after) {
+            (None, _) => "Added",
+            (_, None) => "Removed",
+            (Some(_), Some(_)) => "Changed",
+        };
+        let group = Group { sites: 1, before, after, varies: false };
+        match self.paths.get_mut(&(path.clone(), kind)) {
+            Some(known) => known.append(&group),
+            None => drop(self.paths.insert((path, kind), group)),
+        }
+    }
+
+    /// Returns the answer; `sites` is the total number of sites.
+    pub fn to_json(&self, sites: usize) -> Value {
+        let effects: BTreeMap<&str, usize> = Effect::ALL
+            .into_iter()
+            .map(|effect| (effect.name(), self.effects.get(&effect).copied().unwrap_or_default()))
+            .collect();
+        let mut by_kind: BTreeMap<&str, usize> = ["Added", "Changed", "Removed"].map(|kind| (kind, 0)).into();
+        for (_, kind) in self.paths.keys() {
+            *by_kind.entry(kind).or_default() += 1;
+        }
+        let paths = most(&self.paths, PATHS_LISTED_MAX, |group| group.sites);
+        let masking = most(&self.masking, MASKING_LISTED_MAX, |mask| mask.sites);
+        json!({
+            "sites": sites,
+            "changed": self.changed,
+            "offline": self.offline,
+            "effects": effects,
+            "listed": self.listed,
+            "paths": {
+                "total": self.paths.len(),
+                "kinds": by_kind,
+                "listed": paths.into_iter().map(|((path, kind), group)| group.to_json(path, kind)).collect::<Vec<_>>(),
+            },
+            "masked": {
+                "total": self.masking.len(),
+                "listed": masking.into_iter().map(|(name, mask)| mask.to_json(name)).collect::<Vec<_>>(),
+            },
+        })
+    }
+}
+
+/// Returns the `limit` entries with the most sites, breaking ties by key.
+fn most<K: Ord, V>(all: &BTreeMap<K, V>, limit: usize, sites: fn(&V) -> usize) -> Vec<(&K, &V)> {
+    let mut sorted: Vec<(&K, &V)> = all.iter().collect();
+    sorted.sort_by_key(|(_, value)| std::cmp::Reverse(sites(value)));
+    sorted.truncate(limit);
+    sorted
+}
+
+impl Group {
+    fn append(&mut self, later: &Self) {
+        self.sites += later.sites;
+        self.varies |= later.varies || self.before != later.before || self.after != later.after;
+    }
+
+    fn to_json(&self, path: &str, kind: &str) -> Value {
+        let mut shown = json!({"path": path, "change": kind, "sites": self.sites, "varies": self.varies});
+        // A value is shown only if it is equal at all sites.
+        if !self.varies {
+            for (key, value) in [("before", &self.before), ("after", &self.after)] {
+                if let Some(value) = value {
+                    shown[key] = brief(value);
+                }
+            }
+        }
+        shown
+    }
+}
+
+impl Mask {
+    fn add(&mut self, path: &str) {
+        self.sites += 1;
+        if !self.paths.contains(path) {
+            self.list(path.to_owned());
+        }
+    }
+
+    fn append(&mut self, later: Self) {
+        self.sites += later.sites;
+        self.left_out |= later.left_out;
+        later.paths.into_iter().for_each(|path| self.list(path));
+    }
+
+    /// Adds a path, keeping only the first `MASKED_PATHS_MAX` in lexicographic order.
+    fn list(&mut self, path: String) {
+        self.paths.insert(path);
+        if self.paths.len() > MASKED_PATHS_MAX {
+            self.paths.pop_last();
+            self.left_out = true;
+        }
+    }
+
+    fn to_json(&self, name: &str) -> Value {
+        json!({"override": name, "masks": self.sites, "paths": self.paths, "truncated": self.left_out})
+    }
+}
+
+/// Returns a value, or the beginning of its text if it is long.
+fn brief(value: &Value) -> Value {
+    let text = value.to_string();
+    if text.chars().count() <= VALUE_CHARS_MAX {
+        return value.clone();
+    }
+    json!(format!("{}…", text.chars().take(VALUE_CHARS_MAX).collect::<String>()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use driftless_core::name::Kind;
+
+    use super::*;
+
+    fn site(number: usize) -> Document {
+        Document::new(Kind::Site, "acme", &format!("store-{number}")).unwrap()
+    }
+
+    fn changes(path: &str, before: Value, after: Value) -> Impact {
+        let paths = vec![PathChange { path: path.into(), before: Some(before), after: Some(after) }];
+        Impact { before: Standing::Resolved, after: Standing::Resolved, paths, masked: vec![] }
+    }
+
+    #[test]
+    fn counts_are_exact_where_lists_end() {
+        let mut tally = Tally::default();
+        for number in 0..SITES_LISTED_MAX + 5 {
+            let path = format!("p{}", number % (PATHS_LISTED_MAX + 1));
+            tally.add(&site(number), number == 0, changes(&path, json!(1), json!(2)));
+        }
+        let sum = tally.to_json(5_000);
+        assert_eq!(
+            (&sum["sites"], &sum["changed"], &sum["offline"]),
+            (&json!(5_000), &json!(1_005), &json!(1))
+        );
+        assert_eq!(sum["listed"].as_array().unwrap().len(), SITES_LISTED_MAX);
+        assert_eq!(sum["paths"]["total"], PATHS_LISTED_MAX + 1);
+        assert_eq!(sum["paths"]["kinds"], json!({"Added": 0, "Changed": PATHS_LISTED_MAX + 1, "Removed": 0}));
+        let listed = sum["paths"]["listed"].as_array().unwrap();
+        assert_eq!((listed.len(), &listed[0]["sites"]), (PATHS_LISTED_MAX, &json!(3)));
+    }
+
+    #[test]
+    fn parts_that_were_counted_apart_come_to_what_all_together_come_to() {
+        let impact = |number: usize| {
+            let mut impact = changes(&format!("p{}", number % 700), json!(1), json!(number % 3));
+            let overrides = vec![format!("exception-{}", number % 50)];
+            impact.masked.push(Masked { path: format!("m{}", number % 97), overrides });
+            impact
+        };
+        let count = |numbers: std::ops::Range<usize>| {
+            let mut tally = Tally::default();
+            numbers.for_each(|number| tally.add(&site(number), number % 2 == 0, impact(number)));
+            tally
+        };
+        let mut parts = count(0..900);
+        parts.append(count(900..1_000));
+        parts.append(count(1_000..3_000));
+        assert_eq!(parts.to_json(3_000), count(0..3_000).to_json(3_000));
+    }
+
+    #[test]
+    fn values_that_differ_between_sites_are_not_shown_as_one() {
+        let mut tally = Tally::default();
+        tally.add(&site(1), false, changes("a", json!(1), json!(2)));
+        assert_eq!(tally.to_json(2)["paths"]["listed"][0]["after"], 2);
+        tally.add(&site(2), false, changes("a", json!(1), json!(3)));
+        let path = &tally.to_json(2)["paths"]["listed"][0];
+        assert_eq!((&path["varies"], path.get("after")), (&json!(true), None));
+        tally.add(&site(3), false, changes("b", json!(1), json!("x".repeat(1_000))));
+        assert!(tally.to_json(3)["paths"]["listed"][1]["after"].as_str().unwrap().ends_with('…'));
+    }
+
+    #[test]
+    fn a_site_that_failed_and_fails_is_as_it_was() {
+        let mut tally = Tally::default();
+        let failed = |reason| {
+            let failure =
+                driftless_core::resolve::Failure { reason, message: "x".into(), path: None, object: None };
+            Standing::Failed(failure)
+        };
+        let standing = |before, after| Impact { before, after, paths: vec![], masked: vec![] };
+        tally.add(&site(1), false, standing(failed("A"), failed("B")));
+        assert_eq!(tally.changed(), 0);
+        tally.add(&site(2), false, standing(Standing::Resolved, failed("B")));
+        tally.add(&site(3), false, standing(failed("A"), Standing::Resolved));
+        tally.add(&site(4), false, standing(Standing::Resolved, Standing::NoProfile));
+        tally.note(&site(5), false, Effect::Created, 0, None);
+        let sum = tally.to_json(4);
+        assert_eq!(
+            sum["effects"],
+            json!({"Changes": 0, "Fails": 1, "Recovers": 1, "LosesProfiles": 1, "Created": 1, "Deleted": 0})
+        );
+        assert_eq!((&sum["changed"], &sum["listed"][0]["why"]), (&json!(3), &json!("x")));
+    }
+}

@@ -1,0 +1,196 @@
+//! Stores Kubernetes controller metadata in reserved annotations.
+//!
+//! Nodes of the first release preserve annotations but drop metadata fields that they do not know. Finalizers, owner
+//! references, the deletion timestamp and field managers are therefore stored as annotations under a reserved prefix.
+//! Clients see and write only the real fields.
+//!
+//! Each list element has its own annotation, so finalizers that two hubs add concurrently both survive. `long_text.rs`
+//! splits annotations that are too long for one stored value.
+
+mod long_text;
+
+use std::collections::BTreeMap;
+
+use driftless_core::document::NODE_ANNOTATIONS as PREFIX;
+use driftless_fleet::deletion::{DELETION, FINALIZER};
+use serde_json::{Map, Value, json};
+
+use crate::ownership::Ownership;
+use long_text::{joined, split};
+
+/// List-valued metadata fields, each with the annotation prefix of its elements.
+const LISTS: [(&str, &str); 2] = [("finalizers", FINALIZER), ("ownerReferences", "owner.")];
+/// String-valued metadata fields, each with the annotation that stores it.
+const TEXTS: [(&str, &str); 2] = [("deletionTimestamp", DELETION), ("generateName", "generate-name")];
+/// Annotation prefix of field managers.
+const MANAGER: &str = "manager.";
+/// Annotation prefix of the chunks of long annotations.
+const LONG: &str = "long.";
+
+/// Returns whether an annotation key is reserved, and so forbidden to clients.
+pub(crate) fn is_reserved(annotation: &str) -> bool {
+    annotation.starts_with(PREFIX)
+}
+
+/// Converts a stored resource to the form that clients see.
+pub fn shown(stored: &Value) -> Value {
+    let (mut resource, owners) = shown_apart(stored);
+    show_managers(&mut resource, &owners);
+    resource
+}
+
+/// Adds `metadata.managedFields` to a resource, if any field has a manager.
+pub(crate) fn show_managers(resource: &mut Value, owners: &Ownership) {
+    if !owners.is_empty() {
+        resource["metadata"]["managedFields"] = owners.to_json();
+    }
+}
+
+/// Converts a stored resource as [`shown`] does, and returns the managers of its fields beside it.
+pub fn shown_apart(stored: &Value) -> (Value, Ownership) {
+    let (metadata, owners) = shown_alone(stored);
+    let mut resource = stored.clone();
+    if let Some(stored) = resource.get_mut("metadata") {
+        *stored = metadata;
+    }
+    (resource, owners)
+}
+
+/// Like [`to_served_with_ownership`], but returns only the metadata instead of the whole resource.
+pub(crate) fn shown_alone(stored: &Value) -> (Value, Ownership) {
+    let mut metadata = stored["metadata"].clone();
+    let managers = take_shown(&mut metadata).unwrap_or_default();
+    let owners = Ownership::from_texts(managers.values().map(String::as_str), stored, &metadata);
+    (metadata, owners)
+}
+
+/// Converts reserved annotations to metadata fields in place, and returns the field manager annotations.
+fn take_shown(metadata: &mut Value) -> Option<BTreeMap<String, String>> {
+    let metadata = metadata.as_object_mut()?;
+    let annotations = metadata.get_mut("annotations")?.as_object_mut()?;
+    if !annotations.keys().any(|key| is_reserved(key)) {
+        return None;
+    }
+    let mut hidden = take_hidden(annotations);
+    let long = take_named(&mut hidden, LONG);
+    for (key, text) in joined(&long) {
+        match key.strip_prefix(PREFIX) {
+            Some(name) => drop(hidden.insert(name.to_owned(), text)),
+            None => drop(annotations.insert(key, json!(text))),
+        }
+    }
+    if annotations.is_empty() {
+        metadata.remove("annotations");
+    }
+    for (field, name) in TEXTS {
+        if let Some(text) = hidden.get(name) {
+            metadata.insert(field.to_owned(), json!(text));
+        }
+    }
+    if metadata.contains_key("deletionTimestamp") {
+        metadata.insert("deletionGracePeriodSeconds".to_owned(), json!(0));
+        // As in Kubernetes, marking a resource for deletion increments its generation.
+        if let Some(generation) = metadata.get("generation").and_then(Value::as_u64) {
+            metadata.insert("generation".to_owned(), json!(generation + 1));
+        }
+    }
+    for (field, name) in LISTS {
+        let mut elements: Vec<(u64, Value)> =
+            take_named(&mut hidden, name).values().filter_map(|text| element(text)).collect();
+        elements.sort_by_key(|(place, element)| (*place, element.to_string()));
+        if !elements.is_empty() {
+            let elements: Value = elements.into_iter().map(|(_, element)| element).collect();
+            metadata.insert(field.to_owned(), elements);
+        }
+    }
+    Some(take_named(&mut hidden, MANAGER))
+}
+
+/// Converts a resource from the form that clients see to the stored form. `before` is the stored resource that it
+/// replaces.
+pub fn stored(mut resource: Value, owners: &Ownership, before: Option<&Value>) -> Value {
+    let managers = owners.to_texts(&resource);
+    let Some(metadata) = resource.get_mut("metadata").and_then(Value::as_object_mut) else {
+        return resource;
+    };
+    metadata.remove("managedFields");
+    metadata.remove("deletionGracePeriodSeconds");
+    let known = before.and_then(|before| before.pointer("/metadata/annotations")?.as_object());
+    let mut hidden: Vec<(String, String)> =
+        managers.into_iter().map(|(name, text)| (format!("{MANAGER}{}", digest(&name)), text)).collect();
+    for (field, name) in TEXTS {
+        if let Some(Value::String(text)) = metadata.remove(field) {
+            hidden.push((name.to_owned(), text));
+        }
+    }
+    for (field, name) in LISTS {
+        if let Some(Value::Array(elements)) = metadata.remove(field) {
+            hidden.extend(placed(name, elements, known));
+        }
+    }
+    let mut annotations = match metadata.remove("annotations") {
+        Some(Value::Object(annotations)) => annotations,
+        _ => Map::new(),
+    };
+    annotations.extend(hidden.into_iter().map(|(name, text)| (format!("{PREFIX}{name}"), json!(text))));
+    for (key, part) in split(&mut annotations) {
+        annotations.insert(format!("{PREFIX}{LONG}{key}"), json!(part));
+    }
+    if !annotations.is_empty() {
+        metadata.insert("annotations".to_owned(), annotations.into());
+    }
+    resource
+}
+
+/// Encodes the elements of a list as annotations, each containing the element and its sort index.
+///
+/// Existing elements keep their indexes, so that removing one changes no other annotation.
+fn placed(name: &str, elements: Vec<Value>, known: Option<&Map<String, Value>>) -> Vec<(String, String)> {
+    let mut next = 0;
+    let placed = elements.into_iter().map(|element| {
+        let identity = element.get("uid").unwrap_or(&element);
+        let name = format!("{name}{}", digest(&identity.to_string()));
+        let text = known.and_then(|known| known.get(&format!("{PREFIX}{name}"))?.as_str());
+        let place = text.and_then(self::element).map_or(next, |(place, _)| place.max(next));
+        next = place + 1;
+        (name, json!([place, element]).to_string())
+    });
+    placed.collect()
+}
+
+/// Parses the annotation of a list element into its sort index and value.
+fn element(text: &str) -> Option<(u64, Value)> {
+    serde_json::from_str(text).ok()
+}
+
+/// Removes the reserved annotations, and returns them without their prefix.
+fn take_hidden(annotations: &mut Map<String, Value>) -> BTreeMap<String, String> {
+    let all = std::mem::take(annotations);
+    let mut hidden = BTreeMap::new();
+    for (key, value) in all {
+        match (key.strip_prefix(PREFIX), &value) {
+            (Some(name), Value::String(text)) => drop(hidden.insert(name.to_owned(), text.clone())),
+            (Some(_), _) => {}
+            (None, _) => drop(annotations.insert(key, value)),
+        }
+    }
+    hidden
+}
+
+/// Removes and returns the entries whose names start with `word`.
+fn take_named(hidden: &mut BTreeMap<String, String>, word: &str) -> BTreeMap<String, String> {
+    if !hidden.keys().any(|name| name.starts_with(word)) {
+        return BTreeMap::new();
+    }
+    let (taken, left) = std::mem::take(hidden).into_iter().partition(|(name, _)| name.starts_with(word));
+    *hidden = left;
+    taken
+}
+
+/// Returns a short hash of `text`, for use in an annotation key.
+fn digest(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
+}
+
+#[cfg(test)]
+mod tests;

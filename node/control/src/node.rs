@@ -1,0 +1,99 @@
+//! The interface between the control plane and the node that it runs on.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use driftless_core::ids::Author;
+use driftless_fleet::held::Held;
+use driftless_fleet::hub_answers::{Deliveries, Told};
+use driftless_identity::caller::Local;
+use driftless_sync::proto::{EventPlace, SiteReach};
+use tokio::sync::watch;
+
+use crate::error::StatusError;
+
+/// What the control plane needs from its node: the replica, the clock, and the state of its peers.
+pub trait LocalNode: Send + Sync + 'static {
+    /// Runs a read of durable state on the writer thread.
+    fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>>;
+
+    /// Runs a short read of durable state on the calling thread if the writer thread is idle, and otherwise does nothing.
+    fn try_read(&self, query: &mut dyn FnMut(&Held));
+
+    /// Runs a write on the writer thread, and returns once the events that it staged are durable.
+    fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>>;
+
+    /// Returns the identity of the node, which is constant until it stops.
+    fn local(&self) -> &Local;
+
+    /// Returns the wall clock, in milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64;
+
+    /// Subscribes to the last durable position of the replica's log.
+    fn positions(&self) -> watch::Receiver<u64>;
+
+    /// Returns how far the replica may lag behind its hub.
+    fn freshness(&self) -> Freshness;
+
+    /// Updates [`LocalNode::presence`] so that it accounts for every durable event.
+    fn refresh_presence(&self) -> Pending<'_, ()>;
+
+    /// Returns the liveness of a site, as far as this node knows it.
+    fn presence(&self, namespace: &str, site: &str) -> Presence;
+
+    /// Returns whether this node has a session with the hub that has this key.
+    fn has_link_to_hub(&self, key: Author) -> bool;
+
+    /// Queries every reachable hub for the delivery state of an event, at other hubs and at one site or all sites.
+    fn deliveries(
+        &self,
+        event: EventPlace,
+        site: Option<(String, String)>,
+    ) -> Pending<'_, Result<Deliveries, StatusError>>;
+
+    /// Queries every reachable hub for which of its sites have stored which of these events.
+    fn reach(&self, events: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>>;
+}
+
+/// A read on the owner's thread.
+pub type Query = Box<dyn FnOnce(&Held) + Send>;
+
+/// A write on the owner's thread.
+pub type Command = Box<dyn FnOnce(&mut Held) + Send>;
+
+/// A future answer of the node.
+pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The node stops, and did nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the node is stopping")]
+pub struct Stopping;
+
+/// Freshness of a replica, as far as the node can tell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Freshness {
+    /// The replica holds the state that a hub had at this time, in milliseconds since 1970. For a hub, the
+    /// time is now.
+    pub as_of_ms: Option<u64>,
+    /// Time at which a hub was last heard, in milliseconds since 1970; `None` if never in this run.
+    pub last_contact_ms: Option<u64>,
+}
+
+/// Liveness of a site, as the hubs report it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Presence {
+    /// Time at which a node of the site was last heard, in milliseconds since 1970.
+    pub last_seen_ms: Option<u64>,
+    /// Whether a hub has a session with a node of the site, as far as this node knows.
+    pub is_connected: bool,
+    /// Age of this knowledge: the time at which the reporting hub was last heard, in milliseconds since 1970.
+    pub as_of_ms: Option<u64>,
+    /// The other hub that reports this; `None` if the site has or had a session with this node.
+    pub hub: Option<String>,
+    /// Whether the site holds all events for it that this node holds; `None` if that is not known.
+    pub synced: Option<bool>,
+    /// Reason in one sentence why the site is not synced, or not known to be.
+    pub why: Option<String>,
+    /// Whether an operator cut the site's link at this node.
+    pub cut_by_operator: bool,
+}

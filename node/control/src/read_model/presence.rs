@@ -1,0 +1,158 @@
+//! Site presence: the liveness phases, and the part of a site's status that says when and by which hub it was last
+//! seen.
+//!
+//! The status of a connected site omits timestamps, which would otherwise change it constantly. Tables always show
+//! them.
+
+use std::collections::BTreeMap;
+
+use driftless_core::name::{Document, Kind};
+use driftless_format::time::rfc3339;
+use serde_json::{Value, json};
+
+use crate::error::StatusError;
+use crate::{Control, Presence};
+
+/// Time since last contact at which a site stops being `Fresh`. Until then, a site without a session is assumed to be
+/// failing over to another hub.
+const FRESH_MS: u64 = 5_000;
+/// Time since last contact at which a `Stale` site becomes `Unreachable`. It is shorter than the timeout of a session
+/// with a dead site.
+const STALE_MS: u64 = 10_000;
+/// Time since last contact at which an `Unreachable` site becomes `Lost`.
+const UNREACHABLE_MS: u64 = 24 * 3_600_000;
+/// Names of all presence phases.
+const PHASES: [&str; 5] = ["Fresh", "Stale", "Unreachable", "Lost", "Unknown"];
+/// Tolerance when comparing two readings of the same timestamp, in milliseconds, because the clocks of node and sync
+/// engine drift apart.
+const DRIFT_MS_MAX: u64 = 1_500;
+
+/// Presence of a site at the time when its status was computed.
+#[derive(Debug, Clone)]
+pub struct ShownPresence {
+    pub(super) presence: Presence,
+    pub(super) phase: &'static str,
+    /// Whether the status includes timestamps, which it does if the site or the hub that reports it is not `Fresh`.
+    names_times: bool,
+}
+
+impl ShownPresence {
+    /// Reads the present presence of a site.
+    pub fn now(control: &Control, site: &Document) -> Self {
+        let presence = control.node().presence(site.namespace(), site.name());
+        let now_ms = control.now_ms();
+        let phase = presence.phase(now_ms);
+        let is_old = presence.as_of_ms.is_some_and(|as_of_ms| now_ms.saturating_sub(as_of_ms) >= FRESH_MS);
+        Self { phase, names_times: phase != "Fresh" || is_old, presence }
+    }
+
+    /// Returns whether two snapshots are equivalent, ignoring changes that are due only to the passage of time, such as
+    /// `asOf`.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let facts = |shown: &Self| {
+            let Presence { hub, synced, why, cut_by_operator, .. } = shown.presence.clone();
+            (shown.phase, shown.names_times, hub, synced, why, cut_by_operator)
+        };
+        let is_heard_alike = match (self.presence.last_seen_ms, other.presence.last_seen_ms) {
+            (Some(one), Some(two)) => !self.names_times || one.abs_diff(two) <= DRIFT_MS_MAX,
+            (one, two) => one == two,
+        };
+        is_heard_alike && facts(self) == facts(other)
+    }
+
+    pub(super) fn to_json(&self, control: &Control) -> Value {
+        let mut shown = json!({"phase": self.phase});
+        if self.presence.last_seen_ms.is_some() {
+            let local = control.local();
+            shown["hub"] = json!(self.presence.hub.as_ref().or(local.site.is_none().then_some(&local.node)));
+        }
+        if self.names_times {
+            add_times(&self.presence, &mut shown);
+        }
+        if self.presence.cut_by_operator {
+            shown["phase"] = json!("CutByOperator");
+        }
+        shown
+    }
+}
+
+/// Adds the present times to a `Site` resource, for a table.
+pub fn with_times(control: &Control, mut site: Value) -> Value {
+    let name = |key: &str| site["metadata"][key].as_str().unwrap_or_default();
+    let presence = control.node().presence(name("namespace"), name("name"));
+    if let Some(shown) = site.pointer_mut("/status/presence") {
+        add_times(&presence, shown);
+    }
+    site
+}
+
+fn add_times(presence: &Presence, shown: &mut Value) {
+    for (key, time_ms) in [("lastSeen", presence.last_seen_ms), ("asOf", presence.as_of_ms)] {
+        if let Some(time_ms) = time_ms {
+            shown[key] = json!(rfc3339(time_ms));
+        }
+    }
+}
+
+/// Counts sites by phase, for the metrics.
+pub async fn phases(control: &Control) -> Result<BTreeMap<&'static str, usize>, StatusError> {
+    let sites = control.read(|held| held.names(Kind::Site, None, &Default::default()));
+    let mut phases = BTreeMap::from(PHASES.map(|phase| (phase, 0)));
+    for site in sites.await? {
+        let presence = control.node().presence(site.namespace(), site.name());
+        *phases.entry(presence.phase(control.now_ms())).or_default() += 1;
+    }
+    Ok(phases)
+}
+
+impl Presence {
+    /// Returns the phase of the site. It is `Fresh` as long as a hub has a session with the site.
+    pub fn phase(&self, now_ms: u64) -> &'static str {
+        if self.is_connected { "Fresh" } else { phase(self.last_seen_ms, now_ms) }
+    }
+}
+
+/// Returns the presence phase of a disconnected site or hub, given the time at which it was last seen.
+pub fn phase(last_seen_ms: Option<u64>, now_ms: u64) -> &'static str {
+    match last_seen_ms.map(|last_seen_ms| now_ms.saturating_sub(last_seen_ms)) {
+        None => "Unknown",
+        Some(0..FRESH_MS) => "Fresh",
+        Some(FRESH_MS..STALE_MS) => "Stale",
+        Some(STALE_MS..UNREACHABLE_MS) => "Unreachable",
+        Some(UNREACHABLE_MS..) => "Lost",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(last_seen_ms: u64, names_times: bool) -> ShownPresence {
+        let presence =
+            Presence { last_seen_ms: Some(last_seen_ms), as_of_ms: Some(last_seen_ms), ..Default::default() };
+        ShownPresence { presence, phase: "Stale", names_times }
+    }
+
+    #[test]
+    fn time_alone_is_no_news() {
+        assert!(shown(10_000, false).is_like(&shown(90_000, false)), "a connected site is heard again");
+        assert!(shown(10_000, true).is_like(&shown(10_002, true)), "clocks drift");
+        assert!(!shown(10_000, true).is_like(&shown(15_000, true)), "the site was back, and is away again");
+        assert!(!shown(10_000, false).is_like(&shown(10_000, true)));
+    }
+
+    #[test]
+    fn phases_follow_the_session_and_then_the_time_since_a_site_was_heard() {
+        for (ago_ms, expected) in
+            [(0, "Fresh"), (4_999, "Fresh"), (5_000, "Stale"), (10_000, "Unreachable"), (86_400_000, "Lost")]
+        {
+            let last_seen_ms = Some(100_000_000 - ago_ms);
+            assert_eq!(phase(last_seen_ms, 100_000_000), expected);
+            let connected = Presence { last_seen_ms, is_connected: true, ..Presence::default() };
+            assert_eq!(connected.phase(100_000_000), "Fresh");
+        }
+        // Another node's clock may be ahead of this one's.
+        assert_eq!(phase(Some(100_000_001), 100_000_000), "Fresh");
+        assert_eq!(phase(None, 100_000_000), "Unknown");
+    }
+}

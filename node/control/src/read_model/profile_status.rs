@@ -1,0 +1,231 @@
+//! Computes the status of a profile on the node that serves the request.
+//!
+//! The status counts the sites that the profile applies to, using their resolved configurations and their own reports.
+//! Only the rollout steps are stored in the profile.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use driftless_core::name::Kind;
+use driftless_core::resolve::{revision, short};
+use serde_json::{Value, json};
+
+use super::masks::MASKED;
+use super::resolved_site::{DOCUMENT_DAMAGED, Resolved, condition};
+use crate::Control;
+
+/// Maximum number of paths or sites that a condition names.
+const NAMED_MAX: usize = 5;
+
+/// The reach of profiles, by name.
+pub type Reaches = BTreeMap<String, Reach>;
+
+/// The fields of a profile that its status depends on, and the site counts last published.
+#[derive(Debug)]
+pub struct Published {
+    revision: String,
+    lifecycle: Option<String>,
+    /// The stored `status`, in which hubs record rollout steps.
+    stored: Value,
+    /// Site counts in the last published status.
+    shown: Option<Reach>,
+}
+
+impl Published {
+    /// Reads a `Profile` resource.
+    pub fn of(profile: &Value) -> Self {
+        let spec = &profile["spec"];
+        let lifecycle = spec["lifecycle"].as_str().map(str::to_owned);
+        Self {
+            revision: short(&revision(spec)).to_owned(),
+            lifecycle,
+            stored: profile["status"].clone(),
+            shown: None,
+        }
+    }
+
+    /// Returns the status with this reach, unless it is as before.
+    pub fn news(&mut self, reach: Reach) -> Option<Value> {
+        let status = (self.shown.as_ref() != Some(&reach)).then(|| reach.status(self));
+        self.shown = Some(reach);
+        status
+    }
+}
+
+/// Counts of the sites that a profile applies to, by state, with sample details for its conditions.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    matched: u64,
+    applied: u64,
+    /// Sites at which another object of equal priority sets other values at a path of this profile.
+    ambiguous: u64,
+    /// Sites at which an override writes to a path that this profile enforces.
+    denied: u64,
+    /// Sites whose local override hides a value of this profile.
+    masked: u64,
+    /// Sites that do not resolve, or could not apply their desired configuration.
+    failed: u64,
+    /// Disconnected sites that were last seen at least 5 seconds ago, whose reports may be outdated.
+    stale: u64,
+    /// Name of a damaged document that makes it unknown whether some site matches or has applied the profile.
+    damaged: Option<String>,
+    /// Ambiguous paths, and the objects that set them.
+    ambiguities: BTreeSet<String>,
+    denials: BTreeSet<String>,
+    masks: BTreeSet<String>,
+    failures: BTreeSet<String>,
+}
+
+/// Counts the sites that these profiles reach.
+pub fn reaches(control: &Control, sites: &[Arc<Resolved>], profiles: Vec<String>) -> Reaches {
+    let now_ms = control.now_ms();
+    let mut reaches: Reaches = profiles.into_iter().map(|name| (name, Reach::default())).collect();
+    for site in sites {
+        let is_stale = || {
+            let document = &site.facts.document;
+            let presence = control.node().presence(document.namespace(), document.name());
+            presence.phase(now_ms) != "Fresh"
+        };
+        count(&mut reaches, site, is_stale);
+    }
+    reaches
+}
+
+fn count(reaches: &mut Reaches, site: &Resolved, is_stale: impl FnOnce() -> bool) {
+    let outcome = &site.outcome;
+    let name = site.facts.document.name();
+    if let Some(first) = outcome.damaged.first() {
+        for (profile, reach) in reaches {
+            let is_matched = outcome.profiles.contains(profile);
+            let is_damaged =
+                outcome.damaged.iter().any(|found| found.kind() == Kind::Profile && found.name() == profile);
+            reach.matched += u64::from(is_matched);
+            if is_matched || is_damaged || outcome.has_unknown_labels() {
+                reach.damaged.get_or_insert_with(|| first.to_string());
+            }
+        }
+        return;
+    }
+    let matched: Vec<&String> =
+        outcome.profiles.iter().filter(|profile| reaches.contains_key(*profile)).collect();
+    // An invalid profile matches no site, and fails every site that it might apply to.
+    let at_fault = outcome.at_fault.as_ref().filter(|profile| !outcome.profiles.contains(profile));
+    let at_fault = at_fault.filter(|profile| reaches.contains_key(*profile));
+    if matched.is_empty() && at_fault.is_none() {
+        return;
+    }
+    let is_applied = site.is_applied() == Some(true);
+    let is_stale = is_stale();
+    let failure = site.failure();
+    for profile in matched.iter().copied().chain(at_fault) {
+        let Some(reach) = reaches.get_mut(profile) else { continue };
+        if at_fault != Some(profile) {
+            reach.matched += 1;
+            reach.applied += u64::from(is_applied);
+            reach.stale += u64::from(is_stale);
+        }
+        if let Some(why) = &failure {
+            reach.failed += 1;
+            note(&mut reach.failures, || format!("{name}: {why}"));
+        }
+    }
+    let mut ambiguous = BTreeSet::new();
+    for ambiguity in &outcome.ambiguous {
+        for profile in ambiguity.objects.iter().filter_map(|object| object.strip_prefix("profile/")) {
+            let Some(reach) = reaches.get_mut(profile) else { continue };
+            note(&mut reach.ambiguities, || format!("{} ({})", ambiguity.path, ambiguity.objects.join(", ")));
+            reach.ambiguous += u64::from(ambiguous.insert(profile));
+        }
+    }
+    let mut masked = BTreeSet::new();
+    for mask in &outcome.masks {
+        let Some(reach) = mask.object.strip_prefix("profile/").and_then(|profile| reaches.get_mut(profile))
+        else {
+            continue;
+        };
+        note(&mut reach.masks, || format!("{} by override/{name}.local", mask.path));
+        reach.masked += u64::from(masked.insert(&mask.object));
+    }
+    let mut denied = BTreeSet::new();
+    for denial in &outcome.denied {
+        let Some(profile) = denial.profile.as_deref() else { continue };
+        let Some(reach) = reaches.get_mut(profile) else { continue };
+        note(&mut reach.denials, || format!("{} at {}", denial.path, denial.object));
+        reach.denied += u64::from(denied.insert(profile));
+    }
+}
+
+/// Inserts a message, keeping only the first `NAMED_MAX` in lexicographic order.
+fn note(notes: &mut BTreeSet<String>, what: impl FnOnce() -> String) {
+    notes.insert(what());
+    if notes.len() > NAMED_MAX {
+        notes.pop_last();
+    }
+}
+
+impl Reach {
+    /// Returns the status of a profile.
+    pub fn status(&self, profile: &Published) -> Value {
+        let mut status = json!({
+            "revision": profile.revision,
+            "matched": self.matched,
+            "applied": self.applied,
+            "ambiguous": self.ambiguous,
+            "denied": self.denied,
+            "failed": self.failed,
+            "stale": self.stale,
+        });
+        let conditions = [
+            self.matches(profile.lifecycle.as_deref()),
+            self.is_applied(),
+            noted("Ambiguous", self.ambiguous, &self.ambiguities, "EqualPriority"),
+            noted("Denied", self.denied, &self.denials, "WriteDenied"),
+            noted("Failed", self.failed, &self.failures, "SitesFailed"),
+        ];
+        let masked = (self.masked > 0).then(|| noted(MASKED, self.masked, &self.masks, "LocalOverride"));
+        status["conditions"] = conditions.into_iter().chain(masked).collect();
+        for field in ["moves", "since"].into_iter().filter(|field| !profile.stored[field].is_null()) {
+            status[field] = profile.stored[field].clone();
+        }
+        status
+    }
+
+    fn matches(&self, lifecycle: Option<&str>) -> Value {
+        let sites = format!("it applies to {} sites", self.matched);
+        match (self.matched, lifecycle) {
+            (0, Some(lifecycle @ ("Draft" | "Archived"))) => {
+                condition("Matched", "False", lifecycle, "only what is Published applies to sites")
+            }
+            (0, _) if self.damaged.is_some() => condition("Matched", "Unknown", DOCUMENT_DAMAGED, ""),
+            (0, _) => {
+                condition("Matched", "False", "NothingMatched", "it applies to no site; why-not says why")
+            }
+            _ => condition("Matched", "True", "SitesMatched", &sites),
+        }
+    }
+
+    fn is_applied(&self) -> Value {
+        let sites = format!("{} of {} sites run what they should", self.applied, self.matched);
+        if let Some(document) = self.damaged.as_ref().filter(|_| self.failed == 0) {
+            let message =
+                format!("{sites}; others are unknown, because {document} is damaged in this node's store");
+            return condition("Applied", "Unknown", DOCUMENT_DAMAGED, &message);
+        }
+        match (self.matched, self.failed) {
+            (0, _) => condition("Applied", "Unknown", "NothingMatched", ""),
+            (matched, _) if matched == self.applied => condition("Applied", "True", "Applied", &sites),
+            (_, 0) => condition("Applied", "False", "Pending", &sites),
+            _ => condition("Applied", "False", "SitesFailed", &sites),
+        }
+    }
+}
+
+/// Builds a condition that is true if `sites` is non-zero, with `notes` in its message.
+fn noted(kind: &str, sites: u64, notes: &BTreeSet<String>, reason: &str) -> Value {
+    let listed: Vec<&str> = notes.iter().map(String::as_str).collect();
+    match sites {
+        0 => condition(kind, "False", "None", ""),
+        1 => condition(kind, "True", reason, &format!("1 site: {}", listed.join("; "))),
+        _ => condition(kind, "True", reason, &format!("{sites} sites: {}", listed.join("; "))),
+    }
+}

@@ -1,0 +1,327 @@
+//! A resolved site: a summary of its desired configuration, and conditions that say whether it runs that configuration.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use driftless_core::name::{Document, Kind, ScopeKind};
+use driftless_core::resolve::{Ambiguity, Denied, Inputs, resolve_with_cluster};
+use driftless_fleet::inputs::SiteFacts;
+use driftless_fleet::site_reports::{
+    CATCHING_UP, COMPLIANT, CONTENT, HEALTHY, OUTSIDE_WINDOW, PREFETCHING, Report, cluster_of, reports,
+};
+use serde_json::{Value, json};
+
+use super::masks::Mask;
+
+/// Summary of the result of resolving a site's desired configuration.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// Hash of the desired configuration.
+    pub config_hash: String,
+    /// Names of the profiles that apply.
+    pub profiles: Vec<String>,
+    /// Names of the overrides that apply.
+    pub overrides: Vec<String>,
+    /// Names of the apps in the desired configuration.
+    pub apps: Vec<String>,
+    /// The apps that follow a channel, each with that channel.
+    pub(crate) channels: Vec<(String, String)>,
+    /// Whether the layers give the site Kubernetes objects.
+    has_objects: bool,
+    /// The conditions that follow from resolution alone.
+    pub conditions: Vec<Value>,
+    /// Reason and message, if the site does not resolve.
+    pub failed: Option<(String, String)>,
+    /// Profile that caused the failure.
+    pub(crate) at_fault: Option<String>,
+    /// App that caused the failure.
+    pub(crate) app_at_fault: Option<String>,
+    /// Paths that layers of equal priority set to different values.
+    pub ambiguous: Vec<Ambiguity>,
+    /// Writes of overrides that an enforced path or the bounds of a local override rule out.
+    pub denied: Vec<Denied>,
+    /// Central values that the local override hides.
+    pub masks: Vec<Mask>,
+    /// The damaged documents that the site may depend on. If there are any, its configuration is unknown.
+    pub damaged: Vec<Document>,
+}
+
+/// A site with its desired configuration.
+pub struct Resolved {
+    /// The `Site` resource and the report of its nodes.
+    pub facts: Arc<SiteFacts>,
+    /// The result of resolution, shared by sites with equal inputs.
+    pub outcome: Arc<Outcome>,
+}
+
+impl Outcome {
+    /// Resolves a site.
+    pub fn of(inputs: &Inputs<'_>) -> Self {
+        let (resolution, cluster) = resolve_with_cluster(inputs);
+        let conditions = resolution.conditions.iter();
+        let at_fault =
+            |kind| Some(resolution.failed.as_ref()?.object.as_deref()?.strip_prefix(kind)?.to_owned());
+        let apps = resolution.apps.as_object().into_iter().flatten();
+        Self {
+            has_objects: !cluster.objects.is_empty(),
+            channels: apps
+                .filter_map(|(app, run)| Some((app.clone(), run["channel"].as_str()?.to_owned())))
+                .collect(),
+            conditions: conditions
+                .filter(|found| found.type_ != "ResolutionFailed")
+                .map(|found| condition(&found.type_, &found.status, &found.reason, &found.message))
+                .collect(),
+            at_fault: at_fault("profile/"),
+            app_at_fault: at_fault("app/"),
+            failed: resolution.failed.map(|failure| (failure.reason.to_owned(), failure.to_string())),
+            overrides: resolution.overrides,
+            apps: resolution.apps.as_object().into_iter().flatten().map(|(app, _)| app.clone()).collect(),
+            ambiguous: resolution.ambiguous,
+            denied: resolution.denied,
+            masks: Mask::all(inputs),
+            profiles: resolution.profiles.into_iter().map(|profile| profile.name).collect(),
+            config_hash: resolution.config_hash,
+            damaged: Vec::new(),
+        }
+    }
+
+    /// Withdraws a resolution from the readable documents if a damaged document of the namespace could change it.
+    pub(crate) fn unless_damaged(
+        self: Arc<Self>,
+        site: &Document,
+        damaged: &BTreeSet<Document>,
+    ) -> Arc<Self> {
+        let may_matter = |document: &&Document| match (document.kind(), document.scope().kind()) {
+            (Kind::Site | Kind::SiteStatus, _) => document.name() == site.name(),
+            (Kind::Override, _) => document.owner().is_none_or(|owner| owner == site.name()),
+            // A site that does not resolve lists no apps.
+            (_, ScopeKind::Catalog { app, .. }) => {
+                self.failed.is_some() || self.apps.iter().any(|own| own == app)
+            }
+            // The selector of a damaged profile is unknown.
+            _ => true,
+        };
+        let damaged: Vec<Document> = damaged.iter().filter(may_matter).cloned().collect();
+        let Some(first) = damaged.first() else { return self };
+        let message =
+            format!("{first} is damaged in this node's store, so the site's configuration is unknown here");
+        let mut unknown =
+            Self { failed: Some((DOCUMENT_DAMAGED.to_owned(), message)), damaged, ..Self::default() };
+        if !unknown.has_unknown_labels() {
+            unknown.profiles.clone_from(&self.profiles);
+        }
+        Arc::new(unknown)
+    }
+
+    /// Returns whether the site's own labels or claims are damaged, so that any selector may match it.
+    pub fn has_unknown_labels(&self) -> bool {
+        self.damaged.iter().any(|document| matches!(document.kind(), Kind::Site | Kind::SiteStatus))
+    }
+}
+
+impl Resolved {
+    fn active_hash(&self) -> Option<&str> {
+        active_hash(&self.facts)
+    }
+
+    /// Returns the report of each node of the site.
+    fn reports(&self) -> impl Iterator<Item = Report<'_>> + Clone {
+        reports(self.facts.report.as_deref().map_or(&Value::Null, |report| &report["status"]))
+    }
+
+    /// Returns the reports of nodes that do not run the desired configuration.
+    fn behind(&self) -> impl Iterator<Item = Report<'_>> {
+        let runs = |report: &Report<'_>| {
+            report.active_hash() == Some(&self.outcome.config_hash)
+                && report.is_taken_up()
+                && !report.waits_for_cluster()
+        };
+        self.reports().filter(move |report| !runs(report))
+    }
+
+    /// Returns the region that the `Site` names.
+    pub fn region(&self) -> String {
+        let region = self.facts.resource.pointer("/spec/region").and_then(Value::as_str);
+        region.unwrap_or_default().to_owned()
+    }
+
+    /// Returns whether every node of the site runs the desired configuration; `None` if that is not known.
+    pub fn is_applied(&self) -> Option<bool> {
+        self.reports().find_map(|report| report.active_hash())?;
+        self.outcome.failed.is_none().then(|| self.behind().next().is_none())
+    }
+
+    /// Returns a condition that a node reported. False conditions come first.
+    pub(crate) fn reported(&self, kind: &str) -> Option<Value> {
+        let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
+        let (report, condition) = found.min_by_key(|(_, condition)| condition["status"] != "False")?;
+        Some(self.by(&report, condition.clone()))
+    }
+
+    /// Returns the condition `Healthy`, if a node of the site has a check.
+    pub fn healthy(&self) -> Option<Value> {
+        self.worst(HEALTHY, "NoCheck")
+    }
+
+    /// Returns the condition `Compliant`, if a node of the site observes anything.
+    pub fn compliant(&self, is_heard: bool) -> Option<Value> {
+        let found = self.worst(COMPLIANT, "NothingObserved")?;
+        let unknown = |reason, message| Some(condition(COMPLIANT, "Unknown", reason, message));
+        if found["status"] == "True" && !is_heard {
+            return unknown("NotConnected", "the site had no drift when it was last heard");
+        }
+        if found["status"] == "True" && self.reports().any(|report| report.condition(COMPLIANT).is_none()) {
+            return unknown("OlderNode", "a node of the site runs a release that reports no drift");
+        }
+        Some(found)
+    }
+
+    /// Returns the state of the site's cluster, as the holder of its Lease reports it.
+    pub fn cluster(&self) -> Option<&Value> {
+        cluster_of(&self.facts.report.as_deref()?["status"])
+    }
+
+    /// Returns the apps of the site's cluster, each with its state.
+    pub fn cluster_apps(&self) -> impl Iterator<Item = (&String, &Value)> {
+        self.cluster().and_then(|cluster| cluster["apps"].as_object()).into_iter().flatten()
+    }
+
+    /// Returns the `Cluster` condition; `None` if no node reports a cluster and the site has no desired Kubernetes
+    /// objects.
+    pub(crate) fn cluster_condition(&self) -> Option<Value> {
+        let Some(cluster) = self.cluster() else {
+            let message = "the site has spec.objects, and none of its nodes runs `driftless cluster`";
+            return self.outcome.has_objects.then(|| condition("Cluster", "Unknown", "NoCluster", message));
+        };
+        let [state, message] = ["state", "message"].map(|field| cluster[field].as_str().unwrap_or_default());
+        let status = match state {
+            "Active" => "True",
+            "Starting" | "Standby" => "Unknown",
+            _ => "False",
+        };
+        Some(condition("Cluster", status, state, message))
+    }
+
+    /// Returns the worst state of content among the nodes, if the site needs any.
+    pub fn content_state(&self) -> Option<&'static str> {
+        CONTENT_STATES
+            .into_iter()
+            .find(|state| self.reports().any(|report| report.field(CONTENT)["state"] == *state))
+    }
+
+    /// Returns the worst condition of type `kind` among the nodes, ignoring those whose reason equals `idle`.
+    fn worst(&self, kind: &str, idle: &str) -> Option<Value> {
+        let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
+        let found = found.filter(|(_, found)| found["reason"] != idle);
+        let (report, worst) = found.min_by_key(|(_, found)| {
+            (found["status"] != "False", found["status"] == "True", found["message"] == "")
+        })?;
+        Some(self.by(&report, worst.clone()))
+    }
+
+    /// Returns the false `Applied` condition of a node that has received the current desired configuration but does not
+    /// run it.
+    fn refusal(&self) -> Option<Value> {
+        let is_current =
+            |report: &Report<'_>| report.field("desired")["configHash"] == *self.outcome.config_hash;
+        let mut behind = self.behind().filter(|report| self.outcome.failed.is_none() && is_current(report));
+        behind.find_map(|report| {
+            let applied = report.condition("Applied").filter(|applied| applied["status"] == "False")?;
+            Some(self.by(&report, applied.clone()))
+        })
+    }
+
+    /// Adds the name of the reporting node to a condition if the site has several nodes.
+    fn by(&self, report: &Report<'_>, mut condition: Value) -> Value {
+        if self.reports().nth(1).is_some() {
+            let message = condition["message"].as_str().unwrap_or_default();
+            condition["message"] = json!(format!("{}: {message}", report.node));
+        }
+        condition
+    }
+
+    /// Returns the condition of a site that does not run its desired configuration and gave no reason.
+    fn pending(&self) -> Value {
+        let Some(report) = self.behind().next() else { return Value::Null };
+        if let Some(catching_up) = report.condition(CATCHING_UP) {
+            let message = catching_up["message"].as_str().unwrap_or_default();
+            return self.by(&report, condition("Applied", "False", CATCHING_UP, message));
+        }
+        let message = match report.active_hash() {
+            Some(active) if active == self.outcome.config_hash && report.waits_for_cluster() => {
+                "the cluster has not applied the configuration"
+            }
+            Some(active) if active == self.outcome.config_hash => {
+                "the last --on-change command failed, so the application may run another configuration"
+            }
+            Some(_) => "the site last reported another configuration",
+            None => "it has not reported its configuration",
+        };
+        self.by(&report, condition("Applied", "False", "Pending", message))
+    }
+
+    /// Returns why the site does not resolve, or could not apply its desired configuration. A site that is on
+    /// hold, or still applies a change, has not failed.
+    pub fn failure(&self) -> Option<String> {
+        if let Some((_, message)) = &self.outcome.failed {
+            return Some(message.clone());
+        }
+        let refusal = self.refusal().filter(|_| self.is_applied() != Some(true))?;
+        let reason = refusal["reason"].as_str().filter(|reason| !WAITS.contains(reason))?;
+        Some(format!("{reason} {}", refusal["message"].as_str().unwrap_or_default()).trim().to_owned())
+    }
+
+    /// Returns the condition `Applied`: whether the site runs its desired configuration, and if not, the
+    /// reason.
+    pub fn applied(&self) -> Value {
+        if let Some(unknown) = self.unknown_by_damage("Applied") {
+            return unknown;
+        }
+        if let (Some(false) | None, Some(refusal)) = (self.is_applied(), self.refusal()) {
+            return refusal;
+        }
+        let hold = self.facts.resource.pointer("/spec/hold");
+        let (status, reason, message) = match (self.is_applied(), self.active_hash(), hold) {
+            (Some(true), ..) => ("True", "Active", "the site runs its desired configuration"),
+            (Some(false), _, Some(_)) => ("False", "Held", "the site is on hold and keeps what it runs"),
+            (Some(false), ..) => return self.pending(),
+            (None, None, _) => ("Unknown", "NotReported", "the site has not reported its configuration"),
+            (None, Some(_), _) => {
+                ("Unknown", "NothingDesired", "there is no desired configuration to compare with")
+            }
+        };
+        condition("Applied", status, reason, message)
+    }
+
+    pub(crate) fn resolves(&self) -> Value {
+        self.unknown_by_damage("Resolved").unwrap_or_else(|| match &self.outcome.failed {
+            None => condition("Resolved", "True", "Resolved", ""),
+            Some((reason, message)) => condition("Resolved", "False", reason, message),
+        })
+    }
+
+    fn unknown_by_damage(&self, kind: &str) -> Option<Value> {
+        let (reason, message) = self.outcome.failed.as_ref().filter(|_| !self.outcome.damaged.is_empty())?;
+        Some(condition(kind, "Unknown", reason, message))
+    }
+}
+
+/// Returns a Kubernetes condition.
+pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
+    json!({"type": kind, "status": status, "reason": reason, "message": message})
+}
+
+/// Reason of a condition that is unknown, and of a rollout that waits, because a document is damaged.
+pub(crate) const DOCUMENT_DAMAGED: &str = "DocumentDamaged";
+
+/// States of the content at a site, worst first.
+pub const CONTENT_STATES: [&str; 5] = ["Invalid", "NoRoom", "Waiting", PREFETCHING, "Complete"];
+
+/// Reasons for not running the desired configuration that are no failures.
+pub(crate) const WAITS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHING, "Pending", "NoProfile"];
+
+/// Returns the hash of the active configuration, as the site reports it.
+pub fn active_hash(site: &SiteFacts) -> Option<&str> {
+    let active = site.report.as_deref()?.pointer("/status/active/configHash")?;
+    active.as_str().filter(|hash| !hash.is_empty())
+}

@@ -1,0 +1,205 @@
+//! Tracks the computed statuses of sites and profiles, so that watch feeds learn which of them changed.
+//!
+//! A site's status depends on its report, on profiles and overrides, and on presence. A profile's status depends on all
+//! sites of its namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::View;
+use serde_json::Value;
+
+use super::presence::ShownPresence;
+use super::profile_status::{Published, reaches};
+use super::resolved_site::Resolved;
+use super::resolved_sites::{FEW_SITES, every_site, sites_of};
+use super::site_status::status;
+use super::sites::some_sites;
+use crate::Control;
+use crate::error::StatusError;
+use crate::threads::blocking;
+
+/// Statuses by document.
+pub type Found = Vec<(Document, Value)>;
+
+/// Inputs of the last computed status of each site and profile, by namespace.
+#[derive(Default)]
+pub struct Statuses {
+    sites: BTreeMap<String, BTreeMap<Document, Site>>,
+    profiles: BTreeMap<String, BTreeMap<Document, Published>>,
+}
+
+struct Site {
+    resolved: Arc<Resolved>,
+    /// Presence in the last computed status; `None` if the status must be recomputed.
+    shown: Option<ShownPresence>,
+}
+
+/// Returns whether the status of this kind is computed by the serving node instead of stored.
+pub(crate) fn is_computed(kind: Kind) -> bool {
+    matches!(kind, Kind::Site | Kind::Profile)
+}
+
+/// Returns whether a change of one kind can change the computed status of the other.
+pub fn can_move(changed: Kind, computed: Kind) -> bool {
+    let decides = matches!(
+        changed,
+        Kind::Site | Kind::SiteStatus | Kind::Profile | Kind::Override | Kind::App | Kind::Release
+    );
+    is_computed(computed) && decides
+}
+
+impl Statuses {
+    /// Computes the statuses of documents that are new or have changed, as of a log position or a later one.
+    pub async fn of(
+        &mut self,
+        control: &Control,
+        views: &[View],
+        position: u64,
+    ) -> Result<Found, StatusError> {
+        let mut by_namespace: BTreeMap<(Kind, &str), Vec<View>> = BTreeMap::new();
+        for view in views.iter().filter(|view| is_computed(view.document.kind())) {
+            let place = (view.document.kind(), view.document.namespace());
+            by_namespace.entry(place).or_default().push(view.clone());
+        }
+        let mut found = Vec::new();
+        for ((kind, namespace), views) in by_namespace {
+            match kind {
+                Kind::Site => {
+                    let known = self.sites.entry(namespace.to_owned()).or_default();
+                    for resolved in some_sites(control, namespace, views).await? {
+                        let site = &resolved.facts.document;
+                        let shown = ShownPresence::now(control, site);
+                        found.push((site.clone(), status(control, &resolved, &shown)));
+                        known.insert(site.clone(), Site { resolved, shown: Some(shown) });
+                    }
+                }
+                _ => {
+                    let published = |view: &View| (view.document.clone(), Published::of(&view.resource));
+                    let mut changed: BTreeMap<Document, Published> = views.iter().map(published).collect();
+                    found.extend(of_profiles(control, namespace, position, &mut changed).await?);
+                    self.profiles.entry(namespace.to_owned()).or_default().extend(changed);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Stops tracking a deleted document.
+    pub(crate) fn forget(&mut self, document: &Document) {
+        let namespace = document.namespace();
+        self.sites.get_mut(namespace).map(|sites| sites.remove(document));
+        self.profiles.get_mut(namespace).map(|profiles| profiles.remove(document));
+    }
+
+    /// Computes the statuses that may have changed. `moved` names the namespaces in which an input of them was
+    /// written, and `looks` says whether to read presence again.
+    pub async fn news(
+        &mut self,
+        control: &Control,
+        moved: &BTreeSet<String>,
+        looks: bool,
+    ) -> Result<Found, StatusError> {
+        let mut found = Vec::new();
+        for (namespace, sites) in &mut self.sites {
+            let has_moved = moved.contains(namespace);
+            if !has_moved && !looks {
+                continue;
+            }
+            if has_moved {
+                let every = every_site(control, namespace).await?;
+                for (document, site) in sites.iter_mut() {
+                    if let Some(now) = every.get(document).filter(|now| !Arc::ptr_eq(now, &site.resolved)) {
+                        *site = Site { resolved: Arc::clone(now), shown: None };
+                    }
+                }
+            }
+            // Thousands of sites take milliseconds, so this runs on a blocking thread to avoid delaying other requests.
+            let mut taken = std::mem::take(sites);
+            let own = control.clone();
+            let looked = blocking(move || {
+                let news = taken.iter_mut().filter_map(|(document, site)| {
+                    Some((document.clone(), site.news(&own, document, looks)?))
+                });
+                let news: Found = news.collect();
+                (taken, news)
+            });
+            let (back, news) = looked.await?;
+            *sites = back;
+            found.extend(news);
+        }
+        // An edge knows the presence of its own site only, which does not change.
+        let counts = looks && control.local().site.is_none();
+        let durable = *control.node().positions().borrow();
+        for (namespace, profiles) in &mut self.profiles {
+            if counts || moved.contains(namespace) {
+                found.extend(of_profiles(control, namespace, durable, profiles).await?);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Recomputes the status of one profile. Returns `None` if it has too many sites to count inline; readers then
+    /// count all profiles in one pass.
+    pub(crate) async fn of_small(
+        &mut self,
+        control: &Control,
+        profile: &Document,
+        position: u64,
+    ) -> Result<Option<Found>, StatusError> {
+        let published =
+            self.profiles.get_mut(profile.namespace()).and_then(|profiles| profiles.get_mut(profile));
+        let Some(published) = published else { return Ok(Some(Vec::new())) };
+        let names = vec![profile.name().to_owned()];
+        let sites = sites_of(control, profile.namespace(), position, &names).await?;
+        if sites.len() > FEW_SITES {
+            return Ok(None);
+        }
+        let status = reaches(control, &sites, names).into_values().filter_map(|reach| published.news(reach));
+        Ok(Some(status.map(|status| (profile.clone(), status)).collect()))
+    }
+
+    /// Reads the presence of one site again, and returns its status if that changed.
+    pub fn look_at(&mut self, control: &Control, document: &Document) -> Option<Value> {
+        self.sites.get_mut(document.namespace())?.get_mut(document)?.news(control, document, true)
+    }
+}
+
+impl Site {
+    /// Returns the new status, unless it is as before.
+    fn news(&mut self, control: &Control, document: &Document, looks: bool) -> Option<Value> {
+        if self.shown.is_some() && !looks {
+            return None;
+        }
+        let now = ShownPresence::now(control, document);
+        if self.shown.as_ref().is_some_and(|shown| shown.is_like(&now)) {
+            return None;
+        }
+        let status = status(control, &self.resolved, &now);
+        self.shown = Some(now);
+        Some(status)
+    }
+}
+
+/// Counts the sites of each profile, and returns the profile statuses that changed.
+async fn of_profiles(
+    control: &Control,
+    namespace: &str,
+    position: u64,
+    profiles: &mut BTreeMap<Document, Published>,
+) -> Result<Found, StatusError> {
+    if profiles.is_empty() {
+        return Ok(Vec::new());
+    }
+    let names: Vec<String> = profiles.keys().map(|document| document.name().to_owned()).collect();
+    let sites = sites_of(control, namespace, position, &names).await?;
+    let own = control.clone();
+    let is_short = sites.len() <= FEW_SITES;
+    let count = move || reaches(&own, &sites, names);
+    let mut reaches = if is_short { count() } else { blocking(count).await? };
+    let status = |(document, published): (&Document, &mut Published)| {
+        Some((document.clone(), published.news(reaches.remove(document.name())?)?))
+    };
+    Ok(profiles.iter_mut().filter_map(status).collect())
+}

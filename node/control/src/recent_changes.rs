@@ -1,0 +1,82 @@
+//! The newest changes that operators made, for `status`, `trace` and the metrics of propagation.
+
+use std::collections::VecDeque;
+use std::sync::PoisonError;
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::HistoryEntry;
+use driftless_core::store::StoreError;
+use driftless_fleet::follower::Follower;
+use driftless_fleet::held::Held;
+
+use crate::Control;
+use crate::error::StatusError;
+
+/// Number of recent changes that clients can ask for without naming them.
+pub const RECENT_MAX: usize = 256;
+
+/// Kinds that operators write, without enrolments.
+const OPERATORS: [Kind; 9] = [
+    Kind::Hub,
+    Kind::Revocation,
+    Kind::Setting,
+    Kind::Profile,
+    Kind::Override,
+    Kind::Rollout,
+    Kind::Site,
+    Kind::App,
+    Kind::Release,
+];
+
+/// The newest changes, newest first.
+#[derive(Default)]
+pub(crate) struct Recent {
+    follower: Follower,
+    changes: VecDeque<HistoryEntry>,
+}
+
+impl Recent {
+    /// Returns the newest changes of operators. After a start, the node knows the last change of each document.
+    fn changes(&mut self, held: &Held) -> Result<Vec<HistoryEntry>, StoreError> {
+        let mut follower = self.follower;
+        let of_operators =
+            |document: &Document| OPERATORS.contains(&document.kind()) && !document.is_local_override();
+        let mut places: Vec<(u64, Document)> = match follower.changes(held, usize::MAX) {
+            Ok(changes) => {
+                let places = changes.into_iter().map(|change| (change.position, change.document));
+                places.filter(|(_, document)| of_operators(document)).collect()
+            }
+            Err(_) => {
+                self.changes.clear();
+                held.last_changed(&OPERATORS, RECENT_MAX).into_iter().rev().collect()
+            }
+        };
+        let mut entries = Vec::new();
+        for (position, document) in places.drain(places.len().saturating_sub(RECENT_MAX)..) {
+            let found = held.write_at(&document.scope(), position)?;
+            // Documents can also change by re-execution, after events of other documents.
+            let is_of = |entry: &HistoryEntry| entry.event.header().document == document;
+            entries.extend(found.filter(|entry| is_of(entry) && entry.effect.is_effective()));
+        }
+        entries.into_iter().for_each(|entry| self.changes.push_front(entry));
+        self.changes.truncate(RECENT_MAX);
+        self.follower = follower;
+        Ok(self.changes.iter().cloned().collect())
+    }
+}
+
+impl Control {
+    /// Returns one of the newest changes, by the start of its id.
+    pub(crate) async fn recent_event(&self, prefix: &str) -> Result<Option<HistoryEntry>, StatusError> {
+        let entries = self.recent_changes().await?;
+        Ok(entries.into_iter().find(|entry| entry.event.id().to_string().starts_with(prefix)))
+    }
+
+    /// Returns the newest changes by operators, newest first.
+    pub async fn recent_changes(&self) -> Result<Vec<HistoryEntry>, StatusError> {
+        let control = self.clone();
+        self.read(move |held| control.0.recent.lock().unwrap_or_else(PoisonError::into_inner).changes(held))
+            .await?
+            .map_err(StatusError::internal)
+    }
+}

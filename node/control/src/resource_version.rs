@@ -1,0 +1,145 @@
+//! `resourceVersion` encoding: a node-local number plus a random tag that identifies the counter.
+//!
+//! Feeds number their changes, and history uses positions in this replica's log; both differ from node to node. The tag
+//! lets a node reject a version from another node or from its own earlier run, so a client that fails over relists
+//! instead of missing changes.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::error::StatusError;
+
+/// Number of bits for the counter. No log reaches 2^40 events.
+const POSITION_BITS: u32 = 40;
+const POSITION_MAX: u64 = (1 << POSITION_BITS) - 1;
+
+/// Number of hex digits in a content hash.
+const CONTENT_DIGITS: usize = 16;
+
+/// Formats and parses the resource versions of one log, or of the feeds of one run of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Versions {
+    tag: u64,
+}
+
+impl Versions {
+    /// Makes the versions of the log with these random bits.
+    pub fn new(log_tag: u64) -> Self {
+        // A tag of 23 bits keeps the number positive in 64 signed bits. It is never zero, so that no version
+        // is small.
+        Self { tag: (log_tag & 0x7f_ffff).max(1) }
+    }
+
+    /// Creates a codec from `random` whose tag is guaranteed to differ from that of `other`.
+    pub(crate) fn other_than(other: Self, random: u64) -> Self {
+        // Flipping bit 1 always changes the tag, even after masking and clamping.
+        Some(Self::new(random)).filter(|versions| *versions != other).unwrap_or_else(|| Self::new(random ^ 2))
+    }
+
+    /// Returns the version for a position.
+    pub fn format(&self, position: u64) -> String {
+        assert!(position <= POSITION_MAX, "a log of more than 2^40 events");
+        (self.tag << POSITION_BITS | position).to_string()
+    }
+
+    /// Returns the position of a version. An empty text and `0` mean "any", which is `None`.
+    pub fn parse(&self, text: &str) -> Result<Option<u64>, StatusError> {
+        if text.is_empty() || text == "0" {
+            return Ok(None);
+        }
+        let number: u64 = text.parse().map_err(|_| {
+            StatusError::bad_request(format!("resourceVersion {:?} is not a number", clip(text)))
+        })?;
+        if number >> POSITION_BITS == self.tag {
+            Ok(Some(number & POSITION_MAX))
+        } else {
+            Err(StatusError::expired("the resourceVersion is of another replica; list again"))
+        }
+    }
+}
+
+/// Returns whether two versions belong to one log.
+pub fn is_same_log(one: &str, other: &str) -> bool {
+    let tag = |text: &str| text.parse::<u64>().ok().map(|number| number >> POSITION_BITS);
+    tag(one).is_some() && tag(one) == tag(other)
+}
+
+/// Returns a hash of a resource's labels, annotations (except kubectl's last-applied one) and spec, which is the same
+/// on all nodes with the same content.
+///
+/// The hash is part of `metadata.selfLink`. With it, another node can tell whether the client read the
+/// current content.
+pub fn content(resource: &Value) -> String {
+    let metadata = &resource["metadata"];
+    let labels = metadata["labels"].as_object().filter(|labels| !labels.is_empty());
+    let mut annotations: BTreeMap<&str, &Value> = metadata["annotations"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, text)| (key.as_str(), text))
+        .collect();
+    if let Some(key) = LAST_APPLIED.rsplit('/').next() {
+        annotations.remove(key.replace("~1", "/").as_str());
+    }
+    let annotations = Some(annotations).filter(|annotations| !annotations.is_empty());
+    let written = serde_json::to_vec(&(labels, annotations, &resource["spec"])).expect("values are JSON");
+    blake3::hash(&written).to_hex()[..CONTENT_DIGITS].to_owned()
+}
+
+fn clip(text: &str) -> String {
+    text.chars().take(40).collect()
+}
+
+/// Annotation in which kubectl keeps the last applied manifest.
+pub const LAST_APPLIED: &str = "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn versions_come_back_as_positions() {
+        let versions = Versions::new(0x12_3456);
+        for position in [0, 1, 123_456_789, POSITION_MAX] {
+            assert_eq!(versions.parse(&versions.format(position)).unwrap(), Some(position));
+            assert!(versions.format(position).parse::<i64>().unwrap() > 0);
+        }
+        assert_eq!(versions.parse("0").unwrap(), None);
+        assert_eq!(versions.parse("").unwrap(), None);
+    }
+
+    #[test]
+    fn content_is_what_people_wrote_and_no_tool_remembers() {
+        let resource =
+            |metadata: Value, x: u64| json!({"metadata": metadata, "spec": {"x": x}, "status": {"x": x}});
+        let plain = content(&resource(json!({"name": "a", "resourceVersion": "1"}), 1));
+        let applied =
+            json!({"annotations": {"kubectl.kubernetes.io/last-applied-configuration": "{}"}, "labels": {}});
+        assert_eq!(content(&resource(applied, 1)), plain);
+        assert_ne!(content(&resource(json!({"labels": {"a": "b"}}), 1)), plain);
+        assert_ne!(content(&resource(json!({}), 2)), plain);
+    }
+
+    #[test]
+    fn feeds_never_take_versions_of_the_log_for_their_own() {
+        for random in 0..8 {
+            for log in 0..8 {
+                let log = Versions::new(log);
+                assert_ne!(Versions::other_than(log, random), log);
+            }
+        }
+    }
+
+    #[test]
+    fn another_replica_has_other_versions() {
+        let ours = Versions::new(0x12_3456);
+        assert_eq!(ours.parse(&Versions::new(0x12_3457).format(7)).unwrap_err().reason(), "Expired");
+        assert_eq!(ours.parse("7").unwrap_err().reason(), "Expired");
+        assert_eq!(ours.parse("seven").unwrap_err().reason(), "BadRequest");
+        assert_eq!(ours.parse("-1").unwrap_err().reason(), "BadRequest");
+    }
+}

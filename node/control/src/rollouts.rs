@@ -1,0 +1,109 @@
+//! Runs rollouts on a hub. [`driftless_fleet::rollout`] makes the decisions; this module supplies it with site states
+//! and the time.
+
+mod complete_state;
+mod coordination;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::Reach;
+use driftless_core::resolve::moves::Rank;
+use driftless_fleet::hubs;
+use driftless_fleet::rollout::{Progress, Rollout, Site, Wait};
+
+use crate::Control;
+use crate::error::StatusError;
+use crate::read_model::resolved_sites::{every_site, readable_inputs};
+use crate::threads::blocking;
+
+/// Reason why each rollout that this hub coordinates is waiting. Kept in memory because it changes too often to store
+/// in a document.
+#[derive(Default)]
+pub(crate) struct Waits(Mutex<BTreeMap<Document, Wait>>);
+
+/// Locks the table of reasons for which rollouts are waiting.
+pub fn waits(control: &Control) -> MutexGuard<'_, BTreeMap<Document, Wait>> {
+    control.0.rollout_waits.0.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reads a rollout with its subject; `None` if it does not exist.
+pub async fn read(control: &Control, document: &Document) -> Result<Option<Arc<Rollout>>, StatusError> {
+    let document = document.clone();
+    let rollout = control.read(move |held| Rollout::read(held, &document)).await?;
+    Ok(rollout.map_err(StatusError::internal)?.map(Arc::new))
+}
+
+/// Returns the names of the other hubs to which this node has a link.
+pub async fn linked_hubs(control: &Control) -> Result<BTreeSet<String>, StatusError> {
+    let hubs = control.read(|held| hubs::enrolled(held)).await?.map_err(StatusError::internal)?;
+    let linked =
+        hubs.into_iter().filter(|(_, key)| key.is_some_and(|key| control.node().has_link_to_hub(key)));
+    Ok(linked.map(|(name, _)| name).collect())
+}
+
+/// Calls `act` with the sites of a rollout's namespace, sorted by rank. Sites that have never reported are omitted,
+/// because they run nothing.
+///
+/// So are the sites that the rollout may affect, but whose state is unknown because a document is damaged. The function
+/// then also gets such a document.
+pub async fn with_sites<T: Send + 'static>(
+    control: &Control,
+    rollout: &Arc<Rollout>,
+    act: impl FnOnce(&Rollout, &[Site<'_>], Option<&Document>) -> T + Send + 'static,
+) -> Result<T, StatusError> {
+    let Some(moving) = rollout.subject.as_ref().map(|subject| subject.document.clone()) else {
+        return Ok(act(rollout, &[], None));
+    };
+    let (own, namespace) = (control.clone(), moving.namespace().to_owned());
+    let read = control.read(move |held| readable_inputs(&own, held, &namespace));
+    let (inputs, _) = read.await?.map_err(StatusError::internal)?;
+    let every = every_site(control, moving.namespace()).await?;
+    let every = complete_state::unless_stalled(control, &moving, every).await?;
+    let control = control.clone();
+    let rollout = Arc::clone(rollout);
+    blocking(move || {
+        let reaches: Vec<Reach<'_>> = inputs.specs(&moving).map(Reach::of_profile).collect();
+        let mut damaged = None;
+        let sites = every.iter().filter_map(|(name, site)| {
+            let outcome = &site.outcome;
+            let subject = site.facts.subject();
+            let has_taken_up = site.facts.taken_up().contains_key(rollout.said("id"));
+            let is_affected = match moving.kind() {
+                // A site that fails to resolve has no app list, and this app may be the cause of the failure.
+                Kind::App if outcome.failed.is_some() => {
+                    has_taken_up || outcome.app_at_fault.as_deref() == Some(moving.name())
+                }
+                Kind::App => outcome
+                    .channels
+                    .iter()
+                    .any(|(app, channel)| app == moving.name() && channel == rollout.programme.slot()),
+                _ => reaches.iter().any(|reach| reach.includes(&subject)),
+            };
+            if let Some(document) = outcome.damaged.first() {
+                let may_be_affected = is_affected
+                    || moving.kind() == Kind::App
+                    || outcome.has_unknown_labels()
+                    || outcome.damaged.contains(&moving);
+                if may_be_affected || rollout.programme.needs_every_site() {
+                    damaged.get_or_insert(document);
+                }
+                return None;
+            }
+            let desired = outcome.failed.as_ref().map_or(Ok(&*outcome.config_hash), |(_, why)| Err(&**why));
+            Some(Site {
+                progress: Progress::of(&site.facts.report.as_deref()?["status"], desired)?,
+                is_online: control.node().presence(name.namespace(), name.name()).is_connected,
+                rank: Rank::of(name.name()),
+                subject,
+                is_affected,
+                has_taken_up,
+            })
+        });
+        let mut sites: Vec<Site<'_>> = sites.collect();
+        sites.sort_by_key(|site| site.rank);
+        act(&rollout, &sites, damaged)
+    })
+    .await
+}

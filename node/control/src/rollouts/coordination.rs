@@ -1,0 +1,217 @@
+//! Background task with which a hub drives rollouts. It sleeps while no rollout is open and nothing is written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::WriteError;
+use driftless_core::resolve::moves::Moves;
+use driftless_core::store::StoreError;
+use driftless_fleet::follower::Follower;
+use driftless_fleet::held::Held;
+use driftless_fleet::rollout::{Coordinator, Decision, Programme, Site, Wait, Writer};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{linked_hubs, read, waits, with_sites};
+use crate::Control;
+use crate::error::StatusError;
+use crate::read_model::resolved_site::DOCUMENT_DAMAGED;
+use crate::write::check_may_write;
+
+/// Minimum pause between two reconcile rounds. A longer round is followed by a pause of equal length, up to `RETRY`.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Interval between rounds while nothing is written, needed because presence and soak times change without a write.
+const BEAT: Duration = Duration::from_millis(500);
+/// Pause after a round that failed.
+const RETRY: Duration = Duration::from_secs(2);
+/// Grace period after a hub starts in which sites can reconnect before a rollout skips them as offline.
+const RECONNECT_MS: u64 = 10_000;
+
+struct Task {
+    control: Control,
+    by: String,
+    started: Instant,
+    follower: Follower,
+    /// Rollouts whose documents have changed since the hub last reconciled them.
+    changed: BTreeSet<Document>,
+    /// Coordinator state of each unfinished rollout.
+    open: BTreeMap<Document, Coordinator>,
+    /// Log position at which the hub started.
+    first_position: u64,
+}
+
+impl Control {
+    /// Carries rollouts out until the node stops. A hub runs this once; `by` is its name in histories.
+    pub async fn coordinate_rollouts(self, by: String) {
+        let mut positions = self.node().positions();
+        let mut task = Task {
+            control: self,
+            by,
+            started: Instant::now(),
+            follower: Follower::default(),
+            changed: BTreeSet::new(),
+            open: BTreeMap::new(),
+            first_position: *positions.borrow(),
+        };
+        loop {
+            let begun = Instant::now();
+            positions.mark_unchanged();
+            if let Err(error) = task.round().await {
+                tracing::warn!(%error, "rollout reconciliation failed; retrying");
+                sleep(RETRY).await;
+                positions.mark_changed();
+            }
+            sleep(begun.elapsed().clamp(PAUSE, RETRY)).await;
+            let patience = if task.open.is_empty() { Duration::MAX } else { BEAT };
+            if let Ok(Err(_)) = timeout(patience, positions.changed()).await {
+                return;
+            }
+        }
+    }
+}
+
+impl Task {
+    /// Reconciles each open or changed rollout once. A failure of one does not block the others.
+    async fn round(&mut self) -> Result<(), StatusError> {
+        let mut follower = self.follower;
+        let open = self.open.keys().cloned().collect();
+        let control = self.control.clone();
+        let news = self.control.read(move |held| {
+            (changed(&control, held, &mut follower, open), follower, check_may_write(held))
+        });
+        let (changed, follower, may_write) = news.await?;
+        self.changed.extend(changed.map_err(StatusError::internal)?);
+        self.follower = follower;
+        let mut outcome = Ok(());
+        let due: BTreeSet<Document> = self.changed.iter().chain(self.open.keys()).cloned().collect();
+        for document in due {
+            self.open.entry(document.clone()).or_default();
+            // A restored or revoked hub may not write, and already reports that in its status.
+            if may_write.is_ok() {
+                outcome = outcome.and(self.turn(&document).await);
+            }
+        }
+        outcome
+    }
+
+    async fn turn(&mut self, document: &Document) -> Result<(), StatusError> {
+        if self.changed.contains(document) {
+            let followed = document.clone();
+            self.write(move |writer| writer.follow(&followed)).await?;
+            self.changed.remove(document);
+        }
+        let rollout = read(&self.control, document).await?;
+        let Some(rollout) =
+            rollout.filter(|found| !found.phase().is_over() && !found.said("phase").is_empty())
+        else {
+            self.open.remove(document);
+            waits(&self.control).remove(document);
+            return Ok(());
+        };
+        let hub = &self.control.local().node;
+        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let coordinator = self.open.entry(document.clone()).or_default();
+        if coordinator.takes_over(&rollout.programme, hub, &linked_hubs(&self.control).await?, now_ms) {
+            return self.write(move |writer| writer.take_over(&rollout)).await;
+        }
+        let Some(moved) = rollout.running().filter(|_| rollout.programme.coordinator == *hub).cloned() else {
+            coordinator.rest();
+            waits(&self.control).remove(document);
+            return Ok(());
+        };
+        let is_resumed = now_ms < RECONNECT_MS && rollout.view.version <= self.first_position;
+        let mut coordinator = std::mem::take(coordinator);
+        let decided = with_sites(&self.control, &rollout, move |rollout, sites, damaged| {
+            let mut decision = coordinator.decide(&rollout.programme, &moved, sites, now_ms);
+            let goes_on = matches!(decision, Decision::Move(_) | Decision::Finish);
+            if goes_on && is_resumed && sites.iter().any(|site| !site.is_online && site.is_admitted(&moved)) {
+                decision =
+                    Decision::Wait(Wait::new("Offline", "the hub has started, and sites connect again"));
+            }
+            if let Some(wait) =
+                damaged.and_then(|document| wait_for_repair(document, &decision, &rollout.programme, sites))
+            {
+                decision = Decision::Wait(wait);
+            }
+            (decision, coordinator)
+        });
+        let (decision, coordinator) = decided.await?;
+        self.open.insert(document.clone(), coordinator);
+        if let Decision::Wait(wait) = decision {
+            waits(&self.control).insert(document.clone(), wait);
+            return Ok(());
+        }
+        waits(&self.control).remove(document);
+        self.write(move |writer| writer.carry_out(&rollout, &decision)).await
+    }
+
+    async fn write(
+        &self,
+        act: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError> + Send + 'static,
+    ) -> Result<(), StatusError> {
+        let control = self.control.clone();
+        let by = self.by.clone();
+        let written = self.control.write(move |held| {
+            act(&mut Writer { replica: held, hub: &control.local().node, by: &by, now_ms: control.now_ms() })
+        });
+        written.await?.map_err(StatusError::internal)
+    }
+}
+
+/// Returns why `decision` must be deferred, given that it was made without the sites whose state a damaged document
+/// makes unknown.
+///
+/// Waves may advance on the evidence of the remaining sites. Finishing affects every site, so it requires all of them
+/// to be known.
+fn wait_for_repair(
+    damaged: &Document,
+    decision: &Decision,
+    programme: &Programme,
+    sites: &[Site<'_>],
+) -> Option<Wait> {
+    let must_wait = match decision {
+        Decision::Wait(_) | Decision::Stop(..) => false,
+        Decision::Move(_) => programme.needs_every_site() || !sites.iter().any(|site| site.is_affected),
+        Decision::Finish => !programme.is_fully_promoted(),
+    };
+    let message = format!(
+        "{damaged} is damaged in this hub's store, so the state of some sites is unknown; `rollout takeover` at another \
+         hub goes on, and `rollout promote --full` moves all sites now"
+    );
+    must_wait.then(|| Wait::new(DOCUMENT_DAMAGED, message))
+}
+
+/// Returns the rollouts that the changes since the follower's last position may affect.
+fn changed(
+    control: &Control,
+    held: &Held,
+    follower: &mut Follower,
+    open: Vec<Document>,
+) -> Result<Vec<Document>, StoreError> {
+    let all = || held.names(Kind::Rollout, None, &BTreeMap::new());
+    let Some(documents) = follower.look(held).documents else { return Ok(all()) };
+    let matters = |kind: Kind| {
+        kind.is_fleet_wide() || matches!(kind, Kind::Rollout | Kind::Profile | Kind::App | Kind::Release)
+    };
+    let documents: BTreeSet<&Document> = documents.filter(|document| matters(document.kind())).collect();
+    if documents.is_empty() || all().is_empty() {
+        return Ok(vec![]);
+    }
+    let mut rollouts = open;
+    for document in documents {
+        match document.kind() {
+            Kind::Rollout => rollouts.push(document.clone()),
+            Kind::Profile | Kind::App => {
+                let view = control.damaged().skip(document, held.get(document))?.flatten();
+                let moves = view.map(|view| Moves::of(&view.resource)).unwrap_or_default();
+                let names = moves
+                    .all()
+                    .iter()
+                    .map(|moved| Document::new(Kind::Rollout, document.namespace(), &moved.rollout));
+                rollouts.extend(names.flatten());
+            }
+            _ => {}
+        }
+    }
+    Ok(rollouts)
+}

@@ -1,0 +1,63 @@
+//! Determines which sites a change to a profile, or to an override with a selector, affects.
+//!
+//! Such a change is replicated to every site of the namespace, but matters only to those that the resource selects now
+//! or selected before.
+
+use driftless_core::document::DELETED_PATH;
+use driftless_core::event::{Event, Operation};
+use driftless_core::name::{Document, Kind};
+use driftless_core::replica::before;
+use driftless_core::resolve::Reach;
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use serde_json::Value;
+
+use crate::provenance::is_related;
+use crate::read_model::resolved_site::Resolved;
+
+/// Paths that determine which sites a resource selects.
+const DECIDING: [&str; 2] = ["/spec/selector", "/spec/lifecycle"];
+
+/// A resource's spec now, and before a change of whom it selects.
+pub struct Selection {
+    document: Document,
+    specs: Vec<Value>,
+}
+
+impl Selection {
+    /// Returns `None` for a change that is for all sites of its scope.
+    pub fn of(held: &Held, event: &Event) -> Result<Option<Self>, StoreError> {
+        let document = event.header().document.clone();
+        let changes = |is: &dyn Fn(&str) -> bool| event.operations().iter().map(Operation::path).any(is);
+        let selects = document.kind() == Kind::Profile
+            || (document.kind() == Kind::Override && document.owner().is_none());
+        // A pinned revision has a selector of its own.
+        if !selects || changes(&|path| path == "/spec/revision") {
+            return Ok(None);
+        }
+        let mut views: Vec<_> = match held.get(&document) {
+            // The selector of a damaged document is unknown.
+            Err(StoreError::Damaged { key: Some(_), .. }) => return Ok(None),
+            view => view?.into_iter().collect(),
+        };
+        let decides =
+            |path: &str| path == DELETED_PATH || DECIDING.iter().any(|deciding| is_related(path, deciding));
+        if !event.header().dependencies.is_empty() && changes(&decides) {
+            let Ok(past) = before(&held.history(&document)?, &event.id()) else { return Ok(None) };
+            views.extend(past.and_then(|past| past.view(&document)));
+        }
+        Ok(Some(Self { specs: views.iter().map(|view| view.resource["spec"].clone()).collect(), document }))
+    }
+
+    /// Returns a test of sites.
+    pub fn test(&self) -> impl Fn(&Resolved) -> bool {
+        let (name, is_profile) = (self.document.name(), self.document.kind() == Kind::Profile);
+        let reach = |spec| if is_profile { Reach::of_profile(spec) } else { Reach::of_override(name, spec) };
+        let reaches: Vec<Reach<'_>> = self.specs.iter().map(reach).collect();
+        move |site| {
+            site.outcome.has_unknown_labels()
+                || (is_profile && site.outcome.profiles.iter().any(|profile| profile == name))
+                || reaches.iter().any(|reach| reach.includes(&site.facts.subject()))
+        }
+    }
+}

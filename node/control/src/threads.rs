@@ -1,0 +1,127 @@
+//! Helpers for CPU-bound work: data parallelism, and offloading to blocking threads.
+//!
+//! Only one task at a time fans out to additional threads. Concurrent tasks run on their callers' threads, so many
+//! requests do not multiply the number of threads.
+
+use std::num::NonZero;
+use std::panic::resume_unwind;
+use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::thread::{available_parallelism, scope};
+
+use futures_util::FutureExt as _;
+
+use crate::error::StatusError;
+
+/// Maximum number of threads for one task.
+const THREADS_MAX: usize = 8;
+/// Minimum number of items per thread.
+const ITEMS_PER_THREAD_MIN: usize = 256;
+
+/// Lock that lets one task at a time fan out to additional threads.
+#[derive(Debug, Default)]
+pub struct Threads(Mutex<()>);
+
+impl Threads {
+    /// Runs `work` on consecutive chunks of `items`, in parallel if no other task is doing so, and returns the results
+    /// in order.
+    ///
+    /// It blocks until all chunks are done, and propagates a panic of `work`.
+    pub fn spread<T: Sync, R: Send>(&self, items: &[T], work: impl Fn(&[T]) -> R + Sync) -> Vec<R> {
+        let turn = match self.0.try_lock() {
+            Ok(turn) => Some(turn),
+            // A task panicked, but it left no shared state behind.
+            Err(TryLockError::Poisoned(turn)) => Some(turn.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        };
+        let threads = match turn {
+            // Skip `available_parallelism` for small inputs, because it reads several system files.
+            Some(_) if items.len() <= ITEMS_PER_THREAD_MIN => 1,
+            Some(_) => available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX),
+            None => 1,
+        };
+        let each = items.len().div_ceil(threads).max(ITEMS_PER_THREAD_MIN);
+        let mut parts = items.chunks(each);
+        let own = parts.next();
+        scope(|scope| {
+            let work = &work;
+            let others: Vec<_> = parts.map(|part| scope.spawn(move || work(part))).collect();
+            let own = own.map(work);
+            let others =
+                others.into_iter().map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)));
+            own.into_iter().chain(others).collect()
+        })
+    }
+}
+
+/// Runs work that may take long on a thread that blocks no request.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StatusError> {
+    let slot = Slot::default();
+    let result = slot.clone();
+    let work: Box<dyn FnOnce() + Send> = Box::new(move || result.fill(work()));
+    tokio::task::spawn_blocking(work).await.map_err(StatusError::internal)?;
+    slot.take().ok_or_else(|| StatusError::internal("a thread dropped its work"))
+}
+
+/// Runs a future to completion even if the caller is cancelled, as when its client disconnects. A future that is not
+/// immediately ready is spawned as its own task.
+pub(crate) async fn to_the_end<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, StatusError> {
+    let mut work = Box::pin(work);
+    // Poll inline first, because spawning a task would often wake another thread.
+    match work.as_mut().now_or_never() {
+        Some(result) => Ok(result),
+        None => tokio::spawn(work).await.map_err(StatusError::internal),
+    }
+}
+
+/// Cell through which another thread returns a result.
+///
+/// The thread and the task that waits for it know nothing of the type. So the compiler translates them once, not for
+/// each type of result.
+pub struct Slot<T>(Arc<Mutex<Option<T>>>);
+
+impl<T> Slot<T> {
+    /// Sets the result.
+    pub fn fill(&self, result: T) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
+    }
+
+    /// Returns the result, unless the other thread ended without one.
+    pub fn take(&self) -> Option<T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+impl<T> Default for Slot<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<T> Clone for Slot<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_are_in_the_order_of_the_items_and_work_within_work_takes_no_more_threads() {
+        let threads = Threads::default();
+        let items: Vec<usize> = (0..10_000).collect();
+        let parts = threads.spread(&items, |part| {
+            let within = threads.spread(part, <[usize]>::to_vec);
+            assert_eq!(within, [part]);
+            part.to_vec()
+        });
+        assert_eq!(parts.concat(), items);
+        assert!(parts.len() <= THREADS_MAX);
+        assert!(threads.spread(&[0; 0], <[usize]>::len).is_empty());
+    }
+}

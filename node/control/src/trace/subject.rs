@@ -1,0 +1,269 @@
+//! Looks up the change that a trace is about, and determines its current effect on its document.
+
+use std::sync::Arc;
+
+use driftless_core::authority::{Authority, Enrolment};
+use driftless_core::document::{DELETED_PATH, DocumentState, Effect, Stamped};
+use driftless_core::event::record::Record;
+use driftless_core::event::{Event, Operation, SCHEMA_VERSION};
+use driftless_core::ids::{Author, EventId, FleetId};
+use driftless_core::log::Entry;
+use driftless_core::name::{Document, Kind, Scope};
+use driftless_core::replica::{HistoryEntry, attributed, whole_writes};
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use driftless_identity::caller::Caller;
+use driftless_sync::proto::EventPlace;
+use serde_json::Value;
+
+use super::verdict::Why;
+use crate::Control;
+use crate::error::{Named, StatusError, named};
+use crate::threads::blocking;
+
+/// Minimum length of an event id prefix, in hex digits.
+const PREFIX_CHARS_MIN: usize = 8;
+/// Number of log bytes searched per read on the writer thread.
+const SEARCH_BYTES: usize = 256 << 10;
+
+/// Reference to a change, by event id or by document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ChangeName {
+    /// An event, by an id prefix of at least eight hex digits.
+    Event(String),
+    /// The last effective event of a document.
+    Last(Document),
+}
+
+/// A traced event, with its current effect on its document.
+#[derive(Debug, Clone)]
+pub struct Subject {
+    /// The event that made the change.
+    pub event: Arc<Event>,
+    /// Scope, chain and sequence number of the event.
+    pub place: EventPlace,
+    /// Node that signed the event.
+    pub author: String,
+    /// Reason why the event has no effect, if it has none.
+    pub void: Option<Why>,
+    /// Schema version that the event needs, if this software cannot execute it.
+    pub(crate) needs_version: Option<u32>,
+    pub(crate) fate: Fate,
+    /// Current state of the document.
+    pub resource: Option<Arc<Value>>,
+}
+
+/// Whether an event's operations are still in effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// Some operations are still in effect: their paths, each with `true` if set and `false` if removed.
+    Stands(Vec<(String, bool)>),
+    /// No operation is still in effect, for this reason.
+    Gone(Why),
+}
+
+impl Subject {
+    /// Returns the document that the change wrote.
+    pub fn document(&self) -> &Document {
+        &self.event.header().document
+    }
+}
+
+/// Finds a change. Fails if this node holds nothing of it.
+pub async fn find(control: &Control, change: &ChangeName) -> Result<Subject, StatusError> {
+    let entry = match change {
+        ChangeName::Last(document) => last_of(control, document.clone()).await?,
+        ChangeName::Event(text) => by_id(control, text).await?,
+    };
+    control.read(move |held| describe(held, entry)).await?.map_err(StatusError::internal)
+}
+
+/// Finds a change that the caller may read. A refusal reveals nothing about an event that was named by its
+/// id.
+pub async fn find_readable(
+    control: &Control,
+    caller: &Caller,
+    change: &ChangeName,
+) -> Result<Subject, StatusError> {
+    let subject = find(control, change).await?;
+    if let ChangeName::Event(event) = change {
+        let named = Named { plural: "events", kind: "Event", name: event };
+        let read = caller.may_read_document(control.local(), subject.document());
+        read.map_err(|_| {
+            StatusError::forbidden(named, &format!("{} may not read what it changed", caller.name))
+        })?;
+    }
+    Ok(subject)
+}
+
+async fn last_of(control: &Control, document: Document) -> Result<HistoryEntry, StatusError> {
+    let asked = document.clone();
+    let history = control.read(move |held| held.history(&asked)).await?.map_err(StatusError::internal)?;
+    let mut history = whole_writes(history);
+    let effective = history.iter().rposition(|entry| entry.effect.is_effective());
+    match effective.or(history.len().checked_sub(1)) {
+        Some(at) => Ok(history.swap_remove(at)),
+        None => Err(StatusError::not_found(named(&document))),
+    }
+}
+
+/// Searches the logs for an event, as there is no index by id.
+async fn by_id(control: &Control, text: &str) -> Result<HistoryEntry, StatusError> {
+    let prefix = text.to_ascii_lowercase();
+    let is_hex = prefix.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if !is_hex || prefix.len() < PREFIX_CHARS_MIN || prefix.len() > 2 * EventId::BYTES {
+        return Err(StatusError::bad_request(format!(
+            "event: {text:?} is no event id; give {PREFIX_CHARS_MIN} of its hex digits or more, as `history` shows them"
+        )));
+    }
+    if let Some(entry) = control.recent_event(&prefix).await? {
+        return Ok(entry);
+    }
+    let fleet = control.local().fleet;
+    for scope in control.read(|held| held.scopes().cloned().collect::<Vec<Scope>>()).await? {
+        let mut after = 0;
+        loop {
+            let asked = scope.clone();
+            let read = control.read(move |held| held.log(&asked, after, SEARCH_BYTES)).await?;
+            let read = read.map_err(StatusError::internal)?;
+            let next = read.next;
+            let end = read.end;
+            let wanted = prefix.clone();
+            if let Some(position) = blocking(move || position_of(fleet, &read.entries, &wanted)).await? {
+                let asked = scope.clone();
+                let found = control.read(move |held| held.write_at(&asked, position)).await?;
+                return found
+                    .map_err(StatusError::internal)?
+                    .ok_or_else(|| StatusError::internal("an event moved in the log"));
+            }
+            if end {
+                break;
+            }
+            after = next;
+        }
+    }
+    Err(StatusError::absent(format!(
+        "this node holds no event {text}; it may not have arrived, or a checkpoint covers it; ask the hub where it was written"
+    )))
+}
+
+fn position_of(fleet: FleetId, entries: &[Entry], prefix: &str) -> Option<u64> {
+    entries.iter().find_map(|entry| {
+        let Ok(Record::Group(group)) = Record::decode(fleet, &entry.bytes) else { return None };
+        let found = group.events().find(|event| event.id().to_string().starts_with(prefix));
+        found.map(|event| entry.position(event.header().author_seq))
+    })
+}
+
+fn describe(held: &Held, entry: HistoryEntry) -> Result<Subject, StoreError> {
+    let header = entry.event.header();
+    let document = &header.document;
+    let authority = held.authority();
+    let needs_version = entry.event.needs_newer_version().then(|| header.schema.max(SCHEMA_VERSION + 1));
+    let state = match held.state(document)? {
+        Some(state) if entry.event.is_joined() => Some(attributed(state, &held.history(document)?)),
+        _ => held.attributed_state(document)?,
+    };
+    let fate = match state {
+        Some(state) => fate(&state, &entry.event),
+        None => Fate::Stands(vec![]),
+    };
+    Ok(Subject {
+        place: EventPlace { scope: document.scope(), chain: header.chain, seq: header.author_seq },
+        author: node_of(held, &header.chain.author),
+        void: (!entry.effect.is_effective()).then(|| void(authority, &entry.event)),
+        needs_version,
+        fate,
+        resource: held.get(document)?.map(|view| view.resource),
+        event: entry.event,
+    })
+}
+
+/// Returns the name of the node that a key belongs to.
+pub fn node_of(held: &Held, author: &Author) -> String {
+    match held.authority().enrolments(author).next() {
+        _ if *author == held.fleet().into() => "the fleet's authority".to_owned(),
+        Some(Enrolment::Hub { name }) => name.clone(),
+        Some(Enrolment::Site { namespace, site, node }) => format!("{namespace}/{site}.{node}"),
+        None => format!("the key {}", author.short()),
+    }
+}
+
+/// Returns the reason why an event has no effect.
+pub fn void(authority: &Authority, event: &Event) -> Why {
+    let header = event.header();
+    let author = &header.chain.author;
+    if !authority.is_enrolled(author) {
+        return Why::new("VoidNotEnrolled", "void: the key that signed it is not enrolled here");
+    }
+    match authority.effect_of(event) {
+        Effect::Forked => Why::new(
+            "VoidForked",
+            "void: its author signed two different events at one place of the chain, there or before",
+        ),
+        Effect::Withdrawn if authority.allows(author, &header.document) => Why::new(
+            "VoidRevoked",
+            "void: its author's key was revoked, and the revocation does not let it stand",
+        ),
+        Effect::Withdrawn => Why::new(
+            "VoidEnrolment",
+            "void: the hub that enrolled its author was revoked, and the revocation does not let that stand",
+        ),
+        Effect::Void | Effect::Effective => {
+            let kind = header.document.kind();
+            Why::new("VoidCheckpoint", format!("void: a checkpoint, and the history of a {kind} is kept"))
+        }
+    }
+}
+
+/// Determines which operations of an event are still in effect in the document's current state.
+fn fate(state: &DocumentState, event: &Event) -> Fate {
+    let is_deletion = event.operations().iter().any(|operation| operation.path() == DELETED_PATH);
+    let is_over = event.header().incarnation < state.incarnation();
+    if (state.is_deleted() && !is_deletion) || is_over {
+        return Fate::Gone(Why::new("Deleted", "the document was deleted after this change"));
+    }
+    let mut stands = vec![];
+    let mut beaten = None;
+    for operation in event.operations() {
+        match beaten_by(state, event, operation) {
+            None => stands.push((operation.path().to_owned(), matches!(operation, Operation::Put { .. }))),
+            Some(why) => beaten = beaten.or(Some(why)),
+        }
+    }
+    match beaten {
+        Some(why) if stands.is_empty() => Fate::Gone(why),
+        _ => Fate::Stands(stands),
+    }
+}
+
+fn beaten_by(state: &DocumentState, event: &Event, operation: &Operation) -> Option<Why> {
+    let path = operation.path();
+    let values = state.values(operation.path());
+    let is_own = |value: &Stamped| value.stamp.id == event.id();
+    let removal_lost = state.removals(path).iter().any(|stamp| stamp.id == event.id());
+    let winner = match (operation, values.first()) {
+        (Operation::Put { .. }, Some(winner)) if is_own(winner) => return None,
+        (Operation::Put { .. }, Some(winner)) => winner,
+        (Operation::Put { .. }, None) => {
+            return Some(Why::new("Superseded", format!("a later change removed {path}")));
+        }
+        (Operation::Delete { .. }, Some(winner)) => winner,
+        (Operation::Delete { .. } | Operation::Unknown { .. }, _) => return None,
+    };
+    let by = state.origin(&winner.stamp.id).map_or_else(String::new, |origin| format!(" by {}", origin.by));
+    let other = winner.stamp.id.short();
+    Some(if removal_lost || values.iter().any(is_own) {
+        Why::new(
+            "ConflictLost",
+            format!("the concurrent change {other}{by} won at {path}; `conflicts show` lists what lost"),
+        )
+    } else {
+        Why::new("Superseded", format!("the later change {other}{by} set {path} again"))
+    })
+}
+
+/// Returns whether documents of this kind contribute to configurations.
+pub(crate) fn is_configuration(kind: Kind) -> bool {
+    matches!(kind, Kind::Profile | Kind::Override | Kind::Site | Kind::App | Kind::Release | Kind::SiteStatus)
+}

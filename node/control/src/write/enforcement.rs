@@ -1,0 +1,185 @@
+//! Rejects overrides that resolution would deny.
+//!
+//! That is an override that writes to a path that a profile enforces, or a local override of a path that its site does
+//! not allow.
+//!
+//! A partitioned edge can reject them too, because it stores all the necessary documents. Overrides that arrive by
+//! replication anyway are denied during resolution, path by path.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use driftless_core::document::DocumentState;
+use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::{Violation, violations};
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use driftless_fleet::inputs::{NamespaceInputs, SiteFacts};
+use driftless_format::time::{parse_duration, parse_rfc3339, rfc3339};
+use serde_json::Value;
+
+use super::{Wish, WriteRequest};
+use crate::Control;
+use crate::error::{Cause, StatusError, named};
+use crate::provenance::register;
+
+/// Maximum number of fields that an error lists.
+const CAUSES_MAX: usize = 20;
+
+/// Returns whether a write is a selector override, which must be checked at many sites, off the writer thread.
+pub(crate) fn concern_many(request: &WriteRequest) -> bool {
+    let document = &request.document;
+    document.kind() == Kind::Override && document.owner().is_none() && !matches!(request.wish, Wish::Delete)
+}
+
+/// Checks a selector override at every site that it could apply to. Returns immediately if no profile enforces
+/// anything.
+pub(crate) fn check_at_all(
+    control: &Control,
+    document: &Document,
+    spec: &Value,
+    desired: &NamespaceInputs,
+    sites: &[&SiteFacts],
+) -> Result<(), StatusError> {
+    if !desired.enforces() {
+        return Ok(());
+    }
+    let inputs = desired.of_many();
+    let parts = control.threads().spread(sites, |sites| {
+        let mut found = BTreeSet::new();
+        for site in sites {
+            found.extend(violations(&inputs.inputs(site), document.name(), spec));
+            if found.len() >= CAUSES_MAX {
+                break;
+            }
+        }
+        found
+    });
+    let found: BTreeSet<Violation> = parts.into_iter().flatten().collect();
+    refused(document, found.iter().map(|violation| cause(violation, "")).collect())
+}
+
+/// Checks a planned override. It costs one resolution for an override of one site, and one per site for an
+/// override with a selector.
+pub(crate) fn check(
+    control: &Control,
+    held: &Held,
+    document: &Document,
+    override_: &Value,
+    now_ms: u64,
+) -> Result<(), StatusError> {
+    if document.kind() != Kind::Override {
+        return Ok(());
+    }
+    let causes =
+        causes(control, held, document, &override_["spec"], now_ms).map_err(StatusError::internal)?;
+    refused(document, causes)
+}
+
+fn causes(
+    control: &Control,
+    held: &Held,
+    document: &Document,
+    spec: &Value,
+    now_ms: u64,
+) -> Result<Vec<Cause>, StoreError> {
+    let is_local = document.is_local_override();
+    let desired = control.inputs(held, document.namespace())?;
+    if !desired.enforces() && !is_local {
+        return Ok(Vec::new());
+    }
+    let sites: Vec<Document> = match document.owner() {
+        Some(site) => Document::new(Kind::Site, document.namespace(), site).into_iter().collect(),
+        None => held.names(Kind::Site, Some(document.namespace()), &BTreeMap::new()),
+    };
+    let mut found = BTreeSet::new();
+    let mut causes = Vec::new();
+    for site in sites {
+        let Some(facts) = SiteFacts::collect(held, &site)? else {
+            if is_local {
+                causes.push(unknown_site(&site));
+            }
+            continue;
+        };
+        let mut allowed = String::new();
+        if is_local {
+            let state = held.state(&site)?.unwrap_or_default();
+            allowed = what_is_allowed(&facts, &state);
+            causes.extend(too_long(spec, &facts, &state, now_ms));
+        }
+        let new = violations(&desired.inputs(&facts), document.name(), spec).into_iter();
+        let new = new.filter(|violation| found.insert(violation.clone()));
+        causes.extend(new.map(|violation| cause(&violation, &allowed)));
+        if causes.len() >= CAUSES_MAX {
+            break;
+        }
+    }
+    Ok(causes)
+}
+
+fn refused(document: &Document, mut causes: Vec<Cause>) -> Result<(), StatusError> {
+    causes.truncate(CAUSES_MAX);
+    if causes.is_empty() { Ok(()) } else { Err(StatusError::invalid(named(document), causes)) }
+}
+
+fn cause(violation: &Violation, allowed: &str) -> Cause {
+    let message = match &violation.profile {
+        Some(profile) => format!("is enforced by profile {profile:?}; change that profile instead"),
+        None => format!("is outside of what a local override may change: {allowed}"),
+    };
+    Cause { field: violation.field.clone(), message }
+}
+
+fn unknown_site(site: &Document) -> Cause {
+    let message = format!(
+        "this node does not hold site {:?}, so it does not know which paths a local override may change there",
+        site.name()
+    );
+    Cause { field: "spec".to_owned(), message }
+}
+
+/// Describes the paths that a site allows local overrides to change, and who set that.
+fn what_is_allowed(site: &SiteFacts, state: &DocumentState) -> String {
+    let name = site.document.name();
+    let local = &site.resource["spec"]["localOverride"];
+    if local["allow"] != true {
+        return format!("site/{name} allows none (spec.localOverride.allow{})", writer(state, "allow"));
+    }
+    let paths = local["paths"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let paths = paths.collect::<Vec<_>>().join(", ");
+    format!("site/{name} allows {paths} (spec.localOverride.paths{})", writer(state, "paths"))
+}
+
+/// Returns an error if a local override would last longer than its site allows.
+fn too_long(spec: &Value, site: &SiteFacts, state: &DocumentState, now_ms: u64) -> Option<Cause> {
+    let lifetime = site.resource.pointer("/spec/localOverride/maxTTL")?.as_str()?;
+    let Some(lifetime_ms) = parse_duration(lifetime) else {
+        let (name, writer) = (site.document.name(), writer(state, "maxTTL"));
+        let message = format!(
+            "site/{name} limits a local override to {lifetime:?}, which is not a duration \
+             (spec.localOverride.maxTTL{writer}); an operator has to fix that first"
+        );
+        return Some(Cause { field: "spec".to_owned(), message });
+    };
+    let latest_ms = now_ms.saturating_add(lifetime_ms);
+    let expires_at = spec["expiresAt"].as_str();
+    let is_within = expires_at.and_then(parse_rfc3339).is_some_and(|at_ms| at_ms <= latest_ms);
+    let field = if expires_at.is_some() { "spec.expiresAt" } else { "spec.permanent" };
+    (!is_within).then(|| Cause {
+        field: field.to_owned(),
+        message: format!(
+            "site/{} lets a local override last {lifetime} at most (spec.localOverride.maxTTL{}); say expiresAt, {} or sooner",
+            site.document.name(),
+            writer(state, "maxTTL"),
+            rfc3339(latest_ms)
+        ),
+    })
+}
+
+/// Returns a message suffix that says who set a field of a site's `localOverride`, and when.
+fn writer(state: &DocumentState, field: &str) -> String {
+    let written = register(state, &format!("/spec/localOverride/{field}"));
+    let written = written.and_then(|value| Some((value.stamp.id, state.origin(&value.stamp.id)?)));
+    written.map_or(String::new(), |(event, origin)| {
+        format!(", set by {} at {} in event {}", origin.by, rfc3339(origin.time_ms), event.short())
+    })
+}

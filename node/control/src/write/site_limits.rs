@@ -1,0 +1,158 @@
+//! Blast radius limits: the client's and the namespace's limits on how many sites a change may affect.
+
+use driftless_core::name::{Document, Kind};
+use driftless_fleet::held::Held;
+use driftless_fleet::hubs::site_limit::{self, LIMIT, PERMIT, PROFILE};
+use serde_json::Value;
+
+use crate::error::StatusError;
+
+/// Minimum number of sites that a percentage limit allows, so that a small fleet can be changed as a whole.
+const SITES_MIN: usize = 10;
+
+/// Maximum number of sites that a write may change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MaxSites {
+    /// An absolute number of sites.
+    Count(usize),
+    /// A percentage of the sites in the affected namespaces, but at least [`SITES_MIN`].
+    Percent(u8),
+    /// No client limit, but permission to exceed the namespace's limit up to this many sites.
+    Permit(usize),
+}
+
+impl MaxSites {
+    /// Parses a client's limit, or else its permit. Without either there is no limit.
+    pub fn parse(limit: Option<&str>, permit: Option<&str>) -> Result<Option<Self>, StatusError> {
+        let parsed = match [limit, permit].map(|text| text.filter(|text| !text.is_empty())) {
+            [Some(limit), _] => Self::read(limit).map_err(|why| format!("maxSites: {why}")),
+            [None, Some(permit)] => {
+                permit.parse().map(Self::Permit).map_err(|_| format!("permitSites: {permit:?} is no count"))
+            }
+            [None, None] => return Ok(None),
+        };
+        parsed.map(Some).map_err(StatusError::bad_request)
+    }
+
+    /// Parses `10` or `25%`.
+    pub fn read(text: &str) -> Result<Self, String> {
+        let parsed = match text.strip_suffix('%') {
+            Some(percent) => percent.parse().ok().filter(|percent| *percent <= 100).map(Self::Percent),
+            None => text.parse().ok().map(Self::Count),
+        };
+        parsed.ok_or_else(|| format!("{text:?} is neither a count nor a percentage such as 25%"))
+    }
+
+    fn of(self, sites: usize) -> usize {
+        match self {
+            Self::Count(count) => count,
+            Self::Percent(percent) => (sites.saturating_mul(percent.into()) / 100).max(SITES_MIN),
+            Self::Permit(_) => usize::MAX,
+        }
+    }
+
+    /// Refuses a change of more sites than a client allows. `first` names some of them.
+    pub fn check(self, changed: usize, sites: usize, first: &[String]) -> Result<(), StatusError> {
+        let limit = self.of(sites);
+        if changed <= limit {
+            return Ok(());
+        }
+        let advice = format!("--yes or --max-sites {changed}");
+        Err(refusal((changed, sites, first), &format!("at most {limit} may change"), &advice))
+    }
+}
+
+/// Blast radius limits that apply to one change.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Limits {
+    /// The limit that the client set.
+    pub asked: Option<MaxSites>,
+    /// The limit of the namespace.
+    pub of_namespace: Option<MaxSites>,
+    /// The number that passes the namespace's limit.
+    permit: Option<usize>,
+}
+
+impl Limits {
+    /// Reads the limit of a namespace. One that cannot be read refuses the change.
+    pub fn of(held: &Held, namespace: &str, asked: Option<MaxSites>) -> Result<Self, StatusError> {
+        let of_namespace = stored(held, namespace)?.map_err(|why| {
+            StatusError::too_many_sites(format!(
+                "the limit of the namespace {namespace} cannot be read ({LIMIT} of profile/{PROFILE}): {why}. \
+                 Nothing was changed. Set it again with `driftless limit`"
+            ))
+        })?;
+        Ok(Self::new(asked, of_namespace))
+    }
+
+    fn new(asked: Option<MaxSites>, of_namespace: Option<MaxSites>) -> Self {
+        match asked {
+            Some(MaxSites::Permit(count)) => Self { asked: None, of_namespace, permit: Some(count) },
+            Some(MaxSites::Count(count)) => Self { asked, of_namespace, permit: Some(count) },
+            Some(MaxSites::Percent(_)) | None => Self { asked, of_namespace, permit: None },
+        }
+    }
+
+    /// Reads the limits on a change of one document. Sites write only about themselves, and operators may mend the limit.
+    pub fn on(held: &Held, document: &Document, asked: Option<MaxSites>) -> Result<Self, StatusError> {
+        let concerns_sites = matches!(
+            document.kind(),
+            Kind::Profile | Kind::Override | Kind::App | Kind::Release | Kind::Site
+        );
+        let is_limit = document.kind() == Kind::Profile && document.name() == PROFILE;
+        match concerns_sites && !document.is_site_written() {
+            true if is_limit => Ok(Self::new(asked, stored(held, document.namespace())?.unwrap_or(None))),
+            true => Self::of(held, document.namespace(), asked),
+            false => Ok(Self::new(asked, None)),
+        }
+    }
+
+    /// Adds the number in a resource's annotation.
+    pub fn permitted_by(self, resource: &Value) -> Self {
+        Self { permit: self.permit.max(site_limit::permit(resource)), ..self }
+    }
+
+    /// Returns the words that record the number in the history, if it can pass a limit.
+    pub fn record(self) -> Option<String> {
+        self.of_namespace.and(self.permit).map(|permit| format!("[max-sites {permit}]"))
+    }
+
+    /// Returns how many of so many sites may change; `None` for any number.
+    pub fn allowed(self, sites: usize) -> Option<usize> {
+        let of_namespace = self.of_namespace.map(|limit| limit.of(sites).max(self.permit.unwrap_or(0)));
+        self.asked.map(|asked| asked.of(sites)).into_iter().chain(of_namespace).min()
+    }
+
+    /// Refuses a change of too many sites.
+    pub fn check(self, changed: usize, sites: usize, first: &[String]) -> Result<(), StatusError> {
+        let limit = self.of_namespace.map_or(usize::MAX, |limit| limit.of(sites));
+        if changed > limit.max(self.permit.unwrap_or(0)) {
+            let advice = format!("--max-sites {changed}, or the annotation {PERMIT}: \"{changed}\"");
+            return Err(refusal((changed, sites, first), &format!("the namespace allows {limit}"), &advice));
+        }
+        self.asked.map_or(Ok(()), |asked| asked.check(changed, sites, first))
+    }
+}
+
+/// Returns the limit of a namespace, or why its text cannot be read.
+fn stored(held: &Held, namespace: &str) -> Result<Result<Option<MaxSites>, String>, StatusError> {
+    let profile = Document::new(Kind::Profile, namespace, PROFILE).ok();
+    let view = profile.map_or(Ok(None), |profile| held.get(&profile)).map_err(StatusError::internal)?;
+    Ok(view.as_ref().and_then(|view| site_limit::limit(&view.resource)).map(MaxSites::read).transpose())
+}
+
+fn refusal((changed, sites, first): (usize, usize, &[String]), limit: &str, advice: &str) -> StatusError {
+    let more = match changed.saturating_sub(first.len()) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    StatusError::too_many_sites(format!(
+        "this would change what {changed} of {sites} sites should run, and {limit}: {}{more}. Nothing was changed. \
+         Check the change with `driftless diff`, then add {advice}. `driftless apply --rollout` changes a profile or an \
+         app in waves",
+        first.join(", ")
+    ))
+}
+
+/// Maximum number of sites that a refusal or a warning names.
+pub const SITES_NAMED_MAX: usize = 5;

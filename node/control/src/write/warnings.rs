@@ -1,0 +1,143 @@
+//! Warnings about accepted changes, as `Warning` headers that kubectl shows.
+
+use driftless_core::name::{Document, Kind};
+use driftless_core::resolve::unprotected;
+use driftless_core::store::StoreError;
+use driftless_fleet::held::Held;
+use driftless_fleet::inputs::pin;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::Control;
+use crate::impact::{Changed, Effect};
+use crate::kinds::Served;
+use crate::write::site_limits::SITES_NAMED_MAX;
+
+/// Conditions of a resource that show a problem.
+const BAD: [&str; 3] = ["Ambiguous", "Failed", crate::read_model::masks::MASKED];
+
+/// Warning about a profile or override that selects no site. `ignoreWarning=NothingMatched` suppresses it.
+///
+/// The `import` command of releases before 0.3.0 matches its first five words, so those must not change.
+pub(crate) const NO_SITE: &str =
+    "its selector matches no site; `driftless get sites --show-labels` shows their labels";
+
+/// Returns warnings about sites that a change leaves without a valid configuration: one sentence for each
+/// cause.
+pub(crate) fn of_sites(changed: &[Changed<'_>]) -> Vec<String> {
+    let told = |effect: Effect, what: &str| {
+        let left: Vec<&Changed<'_>> = changed.iter().filter(|site| site.effect == effect).collect();
+        let first: Vec<&str> = left.iter().take(SITES_NAMED_MAX).map(|site| site.site.name()).collect();
+        let more = match left.len() - first.len() {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let why = left.first()?.why.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
+        Some(format!("{what}: {}{more}{why}", first.join(", ")))
+    };
+    let fails = told(Effect::Fails, "sites that do not resolve with this keep what they run");
+    let none = told(
+        Effect::LosesProfiles,
+        "sites to which no profile applies with this keep what they run, unless they say allowEmpty",
+    );
+    fails.into_iter().chain(none).collect()
+}
+
+/// Returns all warnings about an accepted resource, with its computed status. `of_sites` holds those about sites.
+pub fn of_resource(
+    document: &Document,
+    resource: &Value,
+    status: Option<&str>,
+    of_sites: &[String],
+    ignored: Option<WarningCode>,
+) -> Vec<String> {
+    // A site may write any status, so treat a malformed one as having no conditions.
+    let status = status.map_or_else(|| Status::deserialize(&resource["status"]), serde_json::from_str);
+    let conditions = status.unwrap_or_default().conditions;
+    let is_unmatched = resource["spec"]["selector"]["matchAll"] != true
+        && conditions.iter().any(|found| found.r#type == "Matched" && found.reason == "NothingMatched");
+    let is_told = |kind: &str| kind == "Failed" && !of_sites.is_empty();
+    let bad = conditions.into_iter().filter_map(|Condition { r#type: kind, status, message, .. }| {
+        (status == "True" && BAD.contains(&&*kind) && !is_told(&kind)).then(|| format!("{kind}: {message}"))
+    });
+    let idle = of_profile(document, resource).into_iter().chain(is_unmatched.then(|| NO_SITE.to_owned()));
+    let name = format!("{}/{}", Served::by_kind(document.kind()).singular, document.name());
+    let all = of_sites.iter().cloned().chain(bad).chain(idle);
+    let wanted = all.filter(|said| ignored != Some(WarningCode::NothingMatched) || said != NO_SITE);
+    wanted.map(|said| format!("{name}: {said}")).collect()
+}
+
+/// The part of a status that warnings read.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    conditions: Vec<Condition>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    status: String,
+    reason: String,
+    message: String,
+}
+
+/// Returns warnings about parts of a profile that have no effect.
+fn of_profile(document: &Document, profile: &Value) -> Vec<String> {
+    if document.kind() != Kind::Profile {
+        return vec![];
+    }
+    let pinned = pin(profile).map(|pin| {
+        format!(
+            "it is pinned to revision {pin}, and sites stay there until a rollout or spec.revision moves them"
+        )
+    });
+    let unprotected = unprotected(&profile["spec"]);
+    let unprotected = (!unprotected.is_empty()).then(|| {
+        let paths = unprotected.join(", ");
+        format!("spec.enforced does not protect an empty map: write {{$replace: {{}}}} at {paths}")
+    });
+    pinned.into_iter().chain(unprotected).collect()
+}
+
+/// Returns warnings about variables that a site or an override sets, but no profile declares.
+pub(crate) fn of_variables(
+    control: &Control,
+    held: &Held,
+    document: &Document,
+    resource: &Value,
+) -> Result<Vec<String>, StoreError> {
+    let given: Vec<String> =
+        resource["spec"]["vars"].as_object().into_iter().flat_map(|vars| vars.keys().cloned()).collect();
+    if given.is_empty() {
+        return Ok(vec![]);
+    }
+    let inputs = control.inputs(held, document.namespace())?;
+    let unknown = given.into_iter().filter(|name| !inputs.declares(name));
+    Ok(unknown
+        .map(|name| format!("spec.vars.{name} has no effect: no profile declares this variable"))
+        .collect())
+}
+
+/// Returns a warning if a document has provisional events, which a change of it would release to the sites.
+pub fn of_provisional(held: &Held, document: &Document) -> Result<Option<String>, StoreError> {
+    let is_affected = held.is_stalled_in(document.namespace()) && held.complete().is_rewound(document)?;
+    Ok(is_affected.then(|| {
+        format!(
+            "{document} has changes from a transfer that did not finish, which sites do not run yet (see `driftless \
+             status`). Any change of it here releases them too, so check `driftless history`; a write without a change \
+             does not"
+        )
+    }))
+}
+
+/// A warning that a client can turn off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub enum WarningCode {
+    /// The selector of a profile or an override matches no site.
+    NothingMatched,
+    /// A code of a later release.
+    #[serde(other)]
+    Unknown,
+}
