@@ -135,7 +135,10 @@ impl History {
             let mut accepted = 0;
             for chunk in &self.chunks {
                 let merged = replica.merge(chunk)?;
-                ensure!(merged.wanted.is_empty() && merged.refused.is_empty(), "a chunk was refused or has missing dependencies");
+                ensure!(
+                    merged.wanted.is_empty() && merged.refused.is_empty(),
+                    "a chunk was refused or has missing dependencies"
+                );
                 accepted += merged.accepted;
                 replica.commit()?;
             }

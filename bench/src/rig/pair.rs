@@ -144,7 +144,10 @@ impl Pair {
                 for side in [0, 1] {
                     engines[side].handle(LATER_MS, Input::Tick, &mut self.replicas[side], &mut outs[side])?;
                 }
-                ensure!(outs.iter().any(|out| !out.is_empty()), "the engines are not in sync but have nothing to send");
+                ensure!(
+                    outs.iter().any(|out| !out.is_empty()),
+                    "the engines are not in sync but have nothing to send"
+                );
             }
             ensure!(turns < TURNS_MAX, "the exchange did not terminate");
             let sent = std::mem::take(&mut outs[side]);

@@ -58,7 +58,7 @@ impl<T> std::ops::Deref for Decoded<T> {
     }
 }
 
-/// A path under construction: first its segments, then its parameters.
+/// Builder for a percent-encoded request path with its query string. Segments must be added before parameters.
 #[derive(Debug, Clone)]
 pub struct RequestPath {
     text: String,

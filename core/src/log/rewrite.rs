@@ -192,7 +192,10 @@ impl Log {
         arrange: &mut dyn FnMut(Option<Entry>) -> Placed,
         scope_record: ScopeRecord<'_>,
     ) -> Result<u64, StoreError> {
-        assert!(self.staged.is_empty() && !self.tail.contains_key(scope), "the scope is flushed to segments and nothing is staged");
+        assert!(
+            self.staged.is_empty() && !self.tail.contains_key(scope),
+            "the scope is flushed to segments and nothing is staged"
+        );
         let last_old = self.assigned;
         let mark = |is_written| Mark { after, last_old, is_written }.encode();
         let mut batch = Batch::default();
@@ -252,8 +255,10 @@ pub(super) fn finish_insertions(
         ControlFlow::Continue(())
     })?;
     for (key, mark) in marks {
-        let broken =
-            || StoreError::Damaged { key: Some(key.clone()), reason: "invalid rewrite marker in the log".to_owned() };
+        let broken = || StoreError::Damaged {
+            key: Some(key.clone()),
+            reason: "invalid rewrite marker in the log".to_owned(),
+        };
         let scope = keys::REWRITE.scope(&key).ok_or_else(broken)?;
         let (start, end) = match mark {
             Some(Mark { is_written: true, after, last_old }) => {

@@ -122,7 +122,9 @@ pub enum RefusalReason {
     NotAllowed,
     /// Another event has the same author, writer epoch and sequence number, but the events needed to prove the fork are
     /// gone.
-    #[error("it conflicts with another event of its author, and the events that would prove the fork are gone")]
+    #[error(
+        "it conflicts with another event of its author, and the events that would prove the fork are gone"
+    )]
     Fork,
     /// The event does not link to the previous event of its chain.
     #[error("it does not name the previous event of its chain as its predecessor")]

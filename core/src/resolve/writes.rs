@@ -331,7 +331,9 @@ where
                     return Err(self.invalid("an element is deleted by its key and $delete: true alone"));
                 }
                 None if map.contains_key(NULL) || map.contains_key(REPLACE) => {
-                    return Err(self.invalid("$null and $replace must be nested under a key, not used as elements of a keyed list"));
+                    return Err(self.invalid(
+                        "$null and $replace must be nested under a key, not used as elements of a keyed list",
+                    ));
                 }
                 None if map.len() == 1 => self.write(Write::EmptyMap)?,
                 None => self.map(map, keys, Some(key_field))?,

@@ -273,7 +273,10 @@ fn check_override(spec: &Map<String, Value>, name: &str, errors: &mut Errors) {
     let permanent = spec.get("permanent") == Some(&Value::Bool(true));
     match (spec.contains_key("expiresAt"), permanent) {
         (false, false) => {
-            errors.push("spec.expiresAt", "is required: set the time at which the override expires, or permanent: true");
+            errors.push(
+                "spec.expiresAt",
+                "is required: set the time at which the override expires, or permanent: true",
+            );
         }
         (true, true) => errors.push("spec.permanent", "contradicts expiresAt; keep one of them"),
         _ => {}

@@ -37,7 +37,10 @@ pub fn poisoned_after_a_failed_flush<S: Store>(mut store: S) -> S {
 
     let failure = store.flush().expect_err("the flush was set up to fail");
 
-    assert!(matches!(failure, StoreError::Io { .. }), "expected an I/O error with its source, got {failure:?}");
+    assert!(
+        matches!(failure, StoreError::Io { .. }),
+        "expected an I/O error with its source, got {failure:?}"
+    );
     assert!(matches!(store.get(b"price"), Err(StoreError::Poisoned)));
     let scanned = store.scan(b"a", b"z", Order::Ascending, &mut |_, _| ControlFlow::Continue(()));
     assert!(matches!(scanned, Err(StoreError::Poisoned)));

@@ -18,45 +18,47 @@ use tokio::sync::watch as signal;
 
 use crate::{ClusterLine, Metric, PeopleOperation, server};
 
-/// Functions of the node that the API needs.
+/// Interface through which the API accesses the node that hosts it.
 pub trait Backend: Send + Sync + 'static {
     /// Runs a read on durable state.
     fn read(&self, query: Query) -> Pending<'_, Result<(), Stopping>>;
 
-    /// Runs a short read on durable state at once, on this thread, if the node can. By default, it cannot.
+    /// Runs a short read of durable state on the calling thread if that is possible without waiting, and otherwise does
+    /// not call the closure. The default never calls it.
     fn try_read(&self, _query: &mut dyn FnMut(&Held)) {}
 
     /// Runs a write. Returns once the staged events are durable.
     fn write(&self, command: Command) -> Pending<'_, Result<(), Stopping>>;
 
-    /// Returns the node that answers. It stays constant until the node stops.
+    /// Returns the identity of this node, which is constant until the node stops.
     fn local(&self) -> &Local;
 
     /// Returns the wall clock, in milliseconds since 1970.
     fn now_ms(&self) -> u64;
 
-    /// Returns the last durable position, with a wake-up whenever it grows.
+    /// Subscribes to the last durable log position. The receiver is notified whenever it advances.
     fn positions(&self) -> signal::Receiver<u64>;
 
-    /// Returns the freshness of the replica.
+    /// Returns how up to date the replica is relative to the hubs.
     fn freshness(&self) -> Freshness;
 
-    /// Makes sure that [`Backend::presence`] includes everything that is durable.
+    /// Refreshes the data behind [`Backend::presence`], so that it reflects all durable events.
     fn look_again(&self) -> Pending<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Returns the known liveness of a site. By default, nothing is known.
+    /// Returns a site's connectivity and sync state. The default reports them as unknown.
     fn presence(&self, _namespace: &str, _site: &str) -> Presence {
         Presence::default()
     }
 
-    /// Returns whether this node has a session with the hub that has this key. By default, it has none.
+    /// Returns whether this node has a session with the hub identified by `key`. The default is `false`.
     fn has_link_to_hub(&self, _key: Author) -> bool {
         false
     }
 
-    /// Returns the rows of [`Operation::Peers`] that concern a site, without bytes and ages. By default, there are none.
+    /// Returns the rows of [`NodeOperation::Peers`] that concern a site, without byte counts and ages. The default is
+    /// empty.
     fn links(&self, _site: Scope) -> Pending<'_, Result<Vec<Value>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
@@ -66,44 +68,44 @@ pub trait Backend: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the holder of this bearer token. By default, no token is known.
+    /// Authenticates a bearer token and returns its holder. The default rejects every token.
     fn bearer(&self, _token: &str) -> Result<server::Holder, AccessError> {
         Err(AccessError::NotAToken)
     }
 
-    /// Returns the party that vouches for this credential. The default is another hub.
+    /// Returns who issued a presented credential. The default reports another hub.
     fn voucher(&self, _shown: Shown<'_>) -> Voucher {
         Voucher::Elsewhere
     }
 
-    /// Runs an operation of the node that does not concern its replica: see [`Operation`].
+    /// Runs an administrative operation on the node: see [`NodeOperation`].
     fn operate(&self, operation: Operation) -> Pending<'_, Result<Value, StatusError>>;
 
-    /// Lists the credentials of people and programs, or revokes those of one holder. By default, there are
-    /// none.
+    /// Lists the credentials of users and service accounts, or revokes those of one holder. The default fails as
+    /// unavailable.
     fn people(&self, _operation: PeopleOperation) -> Pending<'_, Result<Value, StatusError>> {
-        let why = "this node keeps no list of people and programs";
+        let why = "this node keeps no list of users and service accounts";
         Box::pin(std::future::ready(Err(StatusError::unavailable(why))))
     }
 
-    /// Returns an edge's active configuration, with a wake-up whenever it changes; `None` at a hub.
+    /// Subscribes to an edge's active configuration. Returns `None` on a hub.
     fn active(&self) -> Option<signal::Receiver<Option<Arc<Value>>>> {
         None
     }
 
-    /// Returns an edge's line to the process that runs its site's cluster; `None` at a hub.
+    /// Returns an edge's channel to its `driftless cluster` process; `None` on a hub.
     fn cluster(&self) -> Option<&ClusterLine> {
         None
     }
 
-    /// Returns the node's blobs. By default, it has none.
+    /// Returns the node's blob store. The default is `None`.
     fn content(&self) -> Option<&Content> {
         None
     }
 
-    /// Returns the store with a site's entries. By default, there is none.
+    /// Returns the embedded store that contains a site's key-value entries. The default fails as unavailable.
     ///
-    /// An edge refuses until it has caught up with a hub for the first time, unless `allow_incomplete` is set.
+    /// Fails on an edge that has never caught up with a hub, unless `allow_incomplete` is set.
     fn site_store<'a>(
         &'a self,
         _namespace: &'a str,
@@ -113,9 +115,9 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(StatusError::unavailable("this node serves no entries"))))
     }
 
-    /// Returns the deliveries of an event to other hubs, and to the nodes of one site or of all.
+    /// Returns the delivery state of an event at other hubs, and at the nodes of one site (or of all sites for `None`).
     ///
-    /// Every reachable hub contributes. By default, no hub is asked.
+    /// Queries every reachable hub. The default returns an empty result.
     fn deliveries(
         &self,
         _place: EventPlace,
@@ -124,7 +126,7 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(Deliveries::default())))
     }
 
-    /// Returns which sites hold which events, as every reachable hub reports. By default, no hub is asked.
+    /// Queries every reachable hub for which sites have stored the given events. The default returns no responses.
     fn reach(&self, _places: Vec<EventPlace>) -> Pending<'_, Result<Vec<Told<Vec<SiteReach>>>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
@@ -134,18 +136,19 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether the node that made a bundle was revoked. By default, only the importer checks that.
+    /// Returns whether the node that created a bundle has been revoked. The default is `false`, which leaves the check
+    /// to the importer.
     fn refuses_bundle_of(&self, _maker: PeerIdentity) -> Pending<'_, Result<bool, Stopping>> {
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    /// Returns further records for a snapshot of the node. By default, there are none.
+    /// Returns additional records to include in a snapshot of the node. The default is empty.
     fn snapshot_records(&self, _with_keys: bool) -> Pending<'_, Result<Vec<Record>, StatusError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    /// Returns the events that peers acknowledged: those of a site's nodes, or of hubs for `None`. By
-    /// default, there are no peers.
+    /// Returns the events that each peer has acknowledged, for the nodes of `site`, or for hubs if it is `None`. The
+    /// default is empty.
     fn acknowledged(&self, _site: Option<Scope>) -> Pending<'_, Result<Vec<(Author, Holdings)>, Stopping>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
@@ -156,16 +159,16 @@ pub trait Backend: Send + Sync + 'static {
     }
 }
 
-/// Operations of the node itself. The API passes their JSON answers on unchanged.
+/// Administrative operation that the node executes. The API forwards its JSON result unchanged.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Operation {
     /// Return an overview of the fleet.
     Status,
     /// Return peers and links.
     Peers,
-    /// Return the events of peers that this node refused.
+    /// Return the events from peers that this node rejected.
     Refused,
-    /// Refuse sessions with a peer, or with all peers, for a time.
+    /// Block sessions with one peer or all peers, optionally for a limited time.
     Cut {
         /// Name of the peer; `None` for all.
         peer: Option<String>,
@@ -181,7 +184,7 @@ pub enum Operation {
         /// Name of the caller.
         by: String,
     },
-    /// Drop covered events, and rewrite the store.
+    /// Prune the events that checkpoints have compacted, and rewrite the store.
     Compact {
         /// Name of the caller.
         by: String,
@@ -195,26 +198,26 @@ pub enum Operation {
         /// Name of the caller.
         by: String,
     },
-    /// Revoke keys, in the name of the fleet's authority.
+    /// Revoke keys on behalf of the fleet's authority.
     Revoke {
         /// The client's request.
         request: Value,
         /// Name of the caller.
         by: String,
     },
-    /// Decommission sites, in the name of the fleet's authority.
+    /// Decommission sites on behalf of the fleet's authority.
     Decommission {
         /// The client's request.
         request: Value,
         /// Name of the caller.
         by: String,
     },
-    /// Return the events that wait here for a signature of the fleet's authority.
+    /// Return the events on this node that await a signature by the fleet's authority.
     Unsigned {
         /// Name of the caller.
         by: String,
     },
-    /// Take events that the fleet's authority signed elsewhere.
+    /// Import events that the fleet's authority signed elsewhere.
     Signed {
         /// The client's answer file.
         answer: Value,

@@ -71,7 +71,7 @@ const BUNDLES_MAX: usize = 4;
 /// Maximum number of concurrent watches and long polls.
 pub const WAITERS_MAX: usize = 1_024;
 
-/// Rules of all routes.
+/// Access rules of all routes.
 static RULES: LazyLock<Vec<Rule>> = LazyLock::new(|| http::router::routes().rules);
 
 /// Returns every route with its access rule.

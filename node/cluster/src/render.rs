@@ -90,8 +90,9 @@ impl Renderer<'_> {
 
     /// Renders a chart twice and compares the results, to detect randomly generated fields.
     async fn chart(&self, name: &str, app: &App, chart: &[u8]) -> Result<Vec<Made>, Problem> {
-        let failed =
-            |error: std::io::Error| Problem::failed("RenderFailed", format!("cannot write temporary files for helm: {error}"));
+        let failed = |error: std::io::Error| {
+            Problem::failed("RenderFailed", format!("cannot write temporary files for helm: {error}"))
+        };
         // Validate the archive here, because the registry and imports do not inspect charts.
         let checked = match chart.len() {
             ..=INPUT_BYTES_MAX => archive::check_chart(&mut &chart[..]),

@@ -25,8 +25,8 @@ const HEADER_BYTES: usize = 512;
 /// Minimum length of an event id prefix, in hex digits.
 const EVENT_CHARS_MIN: usize = 8;
 
-/// Parses a moment, in milliseconds since 1970. Times are shown without fractions, so a time without one
-/// means the end of its second.
+/// Parses a timestamp, a duration before now or an event id into Unix milliseconds. Times are displayed in whole
+/// seconds, so a timestamp without a fraction means the end of that second.
 pub async fn moment(control: &Control, name: &str, text: &str) -> Result<u64, StatusError> {
     if let Some(time_ms) = end_of_second(text) {
         return Ok(time_ms);
@@ -47,7 +47,7 @@ pub async fn moment(control: &Control, name: &str, text: &str) -> Result<u64, St
     }
 }
 
-/// Returns the moment that a query names, if it names one.
+/// Parses an optional `at` parameter into Unix milliseconds.
 pub async fn moment_of(control: &Control, text: Option<&str>) -> Result<Option<u64>, StatusError> {
     match text.filter(|text| !text.is_empty()) {
         Some(text) => moment(control, "at", text).await.map(Some),
@@ -70,7 +70,7 @@ pub async fn documents(
     collect(control, scopes, move |document| wanted.contains(document), time_ms).await
 }
 
-/// Returns the wanted documents of these scopes as of a time.
+/// Reconstructs the documents in `scopes` that `wanted` accepts, as of `time_ms`.
 pub async fn collect(
     control: &Control,
     scopes: BTreeSet<Scope>,
@@ -102,7 +102,8 @@ pub async fn collect(
     Ok(past)
 }
 
-/// Hands over every event of a scope in log order, page by page. A page has all events of a write.
+/// Calls `take` with all events of a scope in log order, one page at a time. The events of one write are never split
+/// across pages.
 pub async fn each_page(
     control: &Control,
     scope: &Scope,
@@ -121,7 +122,7 @@ pub async fn each_page(
     }
 }
 
-/// Returns an error that tells from when on the document's state is known.
+/// Returns the 410 error for a state that was compacted, with the time at which the document's history begins.
 pub fn gone(forgotten: &Forgotten) -> StatusError {
     let document = &forgotten.document;
     StatusError::expired(format!(

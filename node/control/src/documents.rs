@@ -9,10 +9,10 @@ use crate::authorization::check_reading;
 use crate::error::StatusError;
 use crate::kinds::Served;
 
-/// Number of documents that one turn of the replica's owner reads.
+/// Maximum number of documents per read request to the writer thread.
 pub const DOCUMENTS_PER_READ: usize = 256;
 
-/// Reads the documents that exist, in groups of [`DOCUMENTS_PER_READ`].
+/// Reads documents in batches of [`DOCUMENTS_PER_READ`], omitting those that do not exist.
 pub async fn views(control: &Control, documents: Vec<Document>) -> Result<Vec<View>, StatusError> {
     let mut views = Vec::with_capacity(documents.len());
     for documents in documents.chunks(DOCUMENTS_PER_READ) {
@@ -34,7 +34,7 @@ pub fn kind_of(text: &str) -> Result<Kind, StatusError> {
     }
 }
 
-/// Parses the name of a document. The node's own namespace is the default for kinds with namespaces.
+/// Builds a document name from request parameters. Namespaced kinds default to the node's own namespace.
 pub fn document(
     control: &Control,
     kind: &str,

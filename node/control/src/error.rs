@@ -63,7 +63,7 @@ impl StatusError {
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
-    /// The client presented a certificate that does not count.
+    /// 401: the client's certificate is revoked, expired or from another fleet.
     pub fn refused_certificate() -> Self {
         let message = "your certificate was revoked, has expired, or is of another fleet; ask an administrator for a new kubeconfig";
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
@@ -80,7 +80,7 @@ impl StatusError {
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
     }
 
-    /// The session of a page is unknown or over.
+    /// 401: the web UI session is unknown or has ended.
     pub fn session_ended() -> Self {
         let message = "the session has ended, or its link was used already; sign in again";
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", message)
@@ -93,7 +93,7 @@ impl StatusError {
         Self::new(StatusCode::FORBIDDEN, "Forbidden", message).about(named)
     }
 
-    /// This caller may not use the path.
+    /// 403: the caller may not use the path.
     pub fn forbidden_path(path: &str, why: &str) -> Self {
         Self::new(StatusCode::FORBIDDEN, "Forbidden", format!("{path:?} is forbidden: {why}"))
     }
@@ -211,7 +211,7 @@ impl StatusError {
         error
     }
 
-    /// The parameters of a request are invalid. `kind` is their name in Kubernetes, such as `PatchOptions`.
+    /// 422: the request's options are invalid. `kind` is their Kubernetes type, such as `PatchOptions`.
     pub fn invalid_options(kind: &str, causes: Vec<Cause>) -> Self {
         let mut error = Self::invalid(Named { plural: kind, kind, name: "" }, causes);
         error.details["group"] = json!("meta.k8s.io");
@@ -241,7 +241,7 @@ impl StatusError {
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType", message)
     }
 
-    /// The client takes no media type that the Kubernetes API of this node writes.
+    /// 406: the client accepts no media type that the Kubernetes API of this node can produce.
     pub fn not_acceptable() -> Self {
         let message = "only the following media types are accepted: application/json, application/yaml; a watch \
                        comes as application/json";
@@ -275,7 +275,7 @@ impl StatusError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", format!("internal error: {what}"))
     }
 
-    /// Adds a text to the message.
+    /// Appends `more` to the message.
     pub fn with_more(mut self, more: &str) -> Self {
         self.message.push_str(more);
         self

@@ -36,14 +36,14 @@ use crate::read_model::statuses::{Statuses, is_computed};
 use crate::resource_version::Versions;
 use crate::threads::to_the_end;
 
-/// The feeds of a node, and the versions that they give.
+/// A node's change feeds, and the resource version counter that they share.
 pub struct Feeds {
     versions: Versions,
     numbers: Numbers,
     started: Mutex<BTreeMap<Subject, Arc<Feed>>>,
 }
 
-/// The feed of one kind.
+/// Watch cache of one kind.
 pub struct Feed {
     subject: Subject,
     changes: RwLock<Changes>,
@@ -54,7 +54,7 @@ pub struct Feed {
     repairs: AtomicU64,
     /// Wakes watches after an update with changes.
     news: signal::Sender<u64>,
-    /// Whether a client has asked to watch it.
+    /// Whether any client has started a watch on this feed.
     pub is_watched: AtomicBool,
 }
 
@@ -72,7 +72,7 @@ struct Reached {
 /// Consistency that a reader requires from a feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
-    /// All durable documents, each with the status that it had when the feed took it, or a later one.
+    /// All durable documents, each with a status at least as new as the document.
     Written,
     /// All durable documents. Computed statuses are at most a second old.
     Documents,
@@ -83,20 +83,20 @@ pub enum Need {
 }
 
 impl Feeds {
-    /// Makes the feeds of a node whose log has these versions.
+    /// Creates the feeds of a node, with a version tag distinct from that of `log`.
     pub fn new(log: Versions) -> Self {
-        // The standard library draws its hash keys from the system's random source. Each start of a node gives other
-        // versions, because it counts from the beginning.
+        // `RandomState` is seeded by the OS, so each run of the node gets a different tag. That is needed because the
+        // counter restarts at zero.
         let versions = Versions::other_than(log, RandomState::new().hash_one(()));
         Self { versions, numbers: Numbers::default(), started: Mutex::default() }
     }
 
-    /// Returns the versions of all feeds.
+    /// Returns the resource version format shared by all feeds.
     pub fn versions(&self) -> Versions {
         self.versions
     }
 
-    /// Returns the log position from which a client misses nothing that followed this number.
+    /// Returns a log position from which a client misses no change that followed feed version `number`.
     pub fn position_of(&self, number: u64) -> Option<u64> {
         let started: Vec<Arc<Feed>> = self.lock().values().cloned().collect();
         started.iter().filter_map(|feed| feed.changes().position_of(number)).min()
@@ -108,7 +108,7 @@ impl Feeds {
 }
 
 impl Control {
-    /// Returns the feed of a kind.
+    /// Returns the feed of a kind, creating it on first use.
     pub fn feed(&self, subject: Subject) -> Arc<Feed> {
         let feeds = self.feeds();
         let start = || Arc::new(Feed::new(subject, &feeds.numbers, *self.node().positions().borrow()));
@@ -134,7 +134,7 @@ impl Control {
     }
 }
 
-/// A resource after a write, as clients see it.
+/// Rendered resource for the response to a write.
 pub struct AfterWrite {
     /// The resource as JSON.
     pub text: String,
@@ -151,7 +151,8 @@ pub async fn after_write(
     is_dry_run: bool,
 ) -> Result<AfterWrite, StatusError> {
     let feed = control.feed(Subject::Documents(view.document.kind()));
-    // The feed computes a status together with a new state. A write that changed nothing has none.
+    // The feed computes a status along with each new state. A no-op write has no new state, so its status may need
+    // refreshing.
     let is_news = feed.reached().documents < Some(view.version);
     feed.catch_up(control, if is_news { Need::Written } else { Need::Documents }).await?;
     let versions = control.feeds().versions();
@@ -199,7 +200,7 @@ impl Feed {
         self.subject
     }
 
-    /// Returns the objects and their last changes, as of the last update.
+    /// Returns the objects and their recent changes, as of the last update.
     pub fn changes(&self) -> RwLockReadGuard<'_, Changes> {
         self.changes.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -208,12 +209,12 @@ impl Feed {
         self.changes.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a wake-up for each update with changes.
+    /// Subscribes to notifications of updates that changed the feed.
     pub fn news(&self) -> signal::Receiver<u64> {
         self.news.subscribe()
     }
 
-    /// Returns the text before the version of each object.
+    /// Returns the JSON prefix of every object, up to the value of its `resourceVersion`.
     pub fn opening(&self) -> String {
         opening(self.subject.api_version(), self.subject.name())
     }
@@ -255,7 +256,8 @@ impl Feed {
         to_the_end(update.instrument(trace_span!("answer"))).await?
     }
 
-    /// Brings one object up to date as [`Need::Statuses`] would, and returns it. Costs that object, whatever else changed.
+    /// Updates a single object as [`ReadConsistency::Statuses`] would, and returns it. The cost normally does not
+    /// depend on other pending changes.
     pub async fn one(
         self: &Arc<Self>,
         control: &Control,
@@ -280,7 +282,7 @@ impl Feed {
                 None if shown.is_none() => return Ok(None),
                 None => {}
                 Some((Ok(Some(view)), position)) => newer = Some((view, position)),
-                // A deletion or a damaged document takes the usual way.
+                // A deleted or damaged document needs a full update.
                 Some(_) => return self.catch_up(control, Need::Statuses).await.map(|_| object()),
             }
         }
@@ -311,18 +313,18 @@ impl Feed {
     }
 }
 
-/// Returns the answer for a version whose changes a feed has dropped.
+/// Returns the 410 error for a version whose subsequent changes the feed no longer retains.
 pub fn expired(_: Expired) -> StatusError {
     StatusError::expired("the resourceVersion is too old; list again")
 }
 
 impl Object {
-    /// Returns the metadata that selectors read, at its place in the resource.
+    /// Returns the resource reduced to the metadata that selectors read.
     pub fn selectable(&self) -> &Value {
         &self.state.written.selectable
     }
 
-    /// Returns the resource, as it was at this version.
+    /// Returns the resource in this state, with `version` as its `resourceVersion`.
     pub fn to_json(&self, feed: &Feed, version: &str) -> Value {
         let mut text = String::new();
         self.state.write_to(&mut text, &feed.opening(), version);
@@ -338,16 +340,16 @@ impl Object {
         resource
     }
 
-    /// Adds the JSON of the object to `out`, with its own version.
+    /// Appends the object's JSON to `out`, with its own `resourceVersion`.
     pub fn write_to(&self, out: &mut String, opening: &str, versions: Versions) {
         self.state.write_to(out, opening, &versions.format(self.number));
     }
 }
 
-/// What lists and watches are about.
+/// Resource type of a list or watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// Namespaces, which are no documents.
+    /// Namespaces, which are derived rather than stored as documents.
     Namespaces,
     /// Documents of a kind.
     Documents(Kind),

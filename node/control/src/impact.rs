@@ -28,7 +28,8 @@ pub use tally::{Effect, Tally};
 /// A document and its planned resource; `None` for a planned deletion.
 pub type Planned = (Document, Option<Value>);
 
-/// Refuses changes that together reach too many sites of a namespace. Returns the limits, and the number of these sites.
+/// Rejects changes that together affect too many sites of a namespace. Returns the effective limits and the number of
+/// affected sites.
 pub async fn check_together(
     control: &Control,
     namespace: &str,
@@ -42,7 +43,7 @@ pub async fn check_together(
     blocking(move || Ok((limits, comparison.within(&own, limits)?.len()))).await?
 }
 
-/// Returns the limits on changes in a namespace.
+/// Returns the blast radius limits for a namespace, combined with the client's limit `requested`.
 pub async fn limits_in(
     control: &Control,
     namespace: &str,
@@ -63,7 +64,7 @@ pub struct Changed<'a> {
     pub why: Option<String>,
 }
 
-/// A namespace before and after the planned change.
+/// Resolution inputs of a namespace before and after a planned change.
 pub struct Comparison {
     before: Arc<NamespaceInputs>,
     after: NamespaceInputs,
@@ -85,7 +86,7 @@ pub fn concerns_many(document: &Document) -> bool {
 }
 
 impl Comparison {
-    /// Collects the inputs of a comparison, on the owner's thread.
+    /// Reads the inputs of a comparison, including the sites, from the replica.
     pub async fn collect(
         control: &Control,
         namespace: &str,
@@ -120,7 +121,7 @@ impl Comparison {
         Self { facts, ..self }
     }
 
-    /// Refuses overrides of many sites that write to a path enforced by a profile, in the planned state.
+    /// Rejects selector overrides that, in the planned state, write to a path that a profile enforces.
     pub(crate) fn check_bounds(&self, control: &Control) -> Result<(), StatusError> {
         let sites: Vec<&SiteFacts> = self.facts.values().map(Arc::as_ref).collect();
         let wide = |document: &&Document| document.kind() == Kind::Override && document.owner().is_none();
@@ -170,7 +171,7 @@ impl Comparison {
         parts.into_iter().flatten().collect()
     }
 
-    /// Returns these sites, unless they are too many.
+    /// Returns the sites whose configuration would change, or an error if they exceed `limits`.
     pub fn within(&self, control: &Control, limits: Limits) -> Result<Vec<Changed<'_>>, StatusError> {
         let changed = self.changed(control);
         let first: Vec<String> =

@@ -2,7 +2,7 @@
 
 use driftless_core::name::Kind;
 
-/// A kind and its names in the API.
+/// A kind that the API serves, with its names and discovery attributes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Served {
     /// The kind.

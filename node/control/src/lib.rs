@@ -111,7 +111,7 @@ impl Control {
         self.0.node.now_ms()
     }
 
-    /// Returns the versions that name positions in this node's log.
+    /// Returns the converter between resource versions and positions in this node's log.
     pub fn versions(&self) -> Versions {
         self.0.versions
     }
@@ -121,7 +121,7 @@ impl Control {
         &self.0.feeds
     }
 
-    /// Reads durable state on the owner's thread.
+    /// Runs `query` against durable state on the writer thread.
     pub async fn read<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Held) -> T + Send + 'static,
@@ -130,10 +130,11 @@ impl Control {
         let answer = slot.clone();
         let query = Box::new(move |held: &Held| answer.fill(query(held)));
         self.node().read(query).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
-        slot.take().ok_or_else(|| StatusError::internal("the replica's owner dropped a read"))
+        slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a read"))
     }
 
-    /// Reads durable state, on this thread if the owner sleeps. The read must take a few milliseconds at most.
+    /// Runs `query` against durable state, on the calling thread if the writer thread is idle. The query must take at
+    /// most a few milliseconds.
     pub async fn read_briefly<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Held) -> T + Send + 'static,
@@ -147,7 +148,7 @@ impl Control {
         }
     }
 
-    /// Writes on the owner's thread. The staged events are durable when this returns.
+    /// Runs `command` on the writer thread, and returns once the events that it staged are durable.
     pub async fn write<T: Send + 'static>(
         &self,
         command: impl FnOnce(&mut Held) -> T + Send + 'static,
@@ -156,6 +157,6 @@ impl Control {
         let answer = slot.clone();
         let command = Box::new(move |held: &mut Held| answer.fill(command(held)));
         self.node().write(command).await.map_err(|error| StatusError::unavailable(error.to_string()))?;
-        slot.take().ok_or_else(|| StatusError::internal("the replica's owner dropped a write"))
+        slot.take().ok_or_else(|| StatusError::internal("the writer thread dropped a write"))
     }
 }

@@ -46,7 +46,7 @@ pub(crate) fn show_managers(resource: &mut Value, owners: &Ownership) {
     }
 }
 
-/// Converts a stored resource as [`shown`] does, and returns the managers of its fields beside it.
+/// Like [`to_served`], but returns the field ownership separately instead of as `managedFields`.
 pub fn shown_apart(stored: &Value) -> (Value, Ownership) {
     let (metadata, owners) = shown_alone(stored);
     let mut resource = stored.clone();

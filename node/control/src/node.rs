@@ -64,36 +64,36 @@ pub type Command = Box<dyn FnOnce(&mut Held) + Send>;
 /// A future answer of the node.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The node stops, and did nothing.
+/// Error for a request that was not executed because the node is shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the node is stopping")]
 pub struct Stopping;
 
-/// Freshness of a replica, as far as the node can tell.
+/// How up to date a replica is, as far as its node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Freshness {
-    /// The replica holds the state that a hub had at this time, in milliseconds since 1970. For a hub, the
-    /// time is now.
+    /// Time at which a hub had the state that the replica now has, in Unix milliseconds. On a hub, the current time.
     pub as_of_ms: Option<u64>,
-    /// Time at which a hub was last heard, in milliseconds since 1970; `None` if never in this run.
+    /// Time of the last contact with a hub, in Unix milliseconds; `None` if there was none since the node started.
     pub last_contact_ms: Option<u64>,
 }
 
-/// Liveness of a site, as the hubs report it.
+/// Connectivity and sync state of a site, as reported by the hubs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Presence {
-    /// Time at which a node of the site was last heard, in milliseconds since 1970.
+    /// Time at which a node of the site was last seen, in Unix milliseconds.
     pub last_seen_ms: Option<u64>,
     /// Whether a hub has a session with a node of the site, as far as this node knows.
     pub is_connected: bool,
-    /// Age of this knowledge: the time at which the reporting hub was last heard, in milliseconds since 1970.
+    /// Time at which the reporting hub was last seen, in Unix milliseconds. It indicates how stale this information may
+    /// be.
     pub as_of_ms: Option<u64>,
-    /// The other hub that reports this; `None` if the site has or had a session with this node.
+    /// Name of the hub that reported this information; `None` if the site has or had a session with this node.
     pub hub: Option<String>,
-    /// Whether the site holds all events for it that this node holds; `None` if that is not known.
+    /// Whether the site has stored all events that this node has for it; `None` if unknown.
     pub synced: Option<bool>,
-    /// Reason in one sentence why the site is not synced, or not known to be.
+    /// One-sentence reason why the site is not synced, or why that is unknown.
     pub why: Option<String>,
-    /// Whether an operator cut the site's link at this node.
+    /// Whether an operator has blocked this node's sessions with the site.
     pub cut_by_operator: bool,
 }

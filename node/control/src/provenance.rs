@@ -4,10 +4,10 @@ use driftless_core::document::{Conflict, ConflictKind, DocumentState, Stamp, Sta
 use driftless_format::time::rfc3339;
 use serde_json::{Value, json};
 
-/// Returns the register that holds the value at a pointer.
+/// Returns the winning value of the register that covers a JSON pointer.
 ///
-/// It lies at the pointer, or above it, as a list is one register. For a map, it is the register below that
-/// was written last.
+/// The register is at the pointer or at an ancestor, since a list is a single register. For a map, it is the most
+/// recently written descendant.
 pub fn register<'a>(state: &'a DocumentState, pointer: &str) -> Option<&'a Stamped> {
     let mut at = pointer;
     while !at.is_empty() {
@@ -27,17 +27,17 @@ pub fn register<'a>(state: &'a DocumentState, pointer: &str) -> Option<&'a Stamp
     None
 }
 
-/// Returns whether a pointer leads to a place below another one.
+/// Returns whether the JSON pointer `path` is a strict descendant of `pointer`.
 pub fn is_below(path: &str, pointer: &str) -> bool {
     path.strip_prefix(pointer).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Returns whether one of two pointers leads to the other's place, or below it.
+/// Returns whether two JSON pointers are equal, or one is a descendant of the other.
 pub fn is_related(path: &str, pointer: &str) -> bool {
     path == pointer || is_below(path, pointer) || is_below(pointer, path)
 }
 
-/// Returns one conflict with the provenance of each value. A removal that lost is a loser without a value.
+/// Renders a conflict with the provenance of each value. A losing removal appears as a loser without a value.
 pub fn conflict_json(state: &DocumentState, conflict: &Conflict) -> Value {
     let removals = conflict.removals.iter().map(|stamp| removal_json(state, stamp));
     let losers = conflict.losers.iter().map(|loser| value_json(state, loser)).chain(removals);

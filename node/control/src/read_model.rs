@@ -1,4 +1,4 @@
-//! Sites, and their desired and active configurations.
+//! Computed views of the fleet: resolved sites, their presence, and the statuses of sites, profiles and rollouts.
 
 pub mod damage;
 pub mod masks;

@@ -12,10 +12,10 @@ use driftless_fleet::held::Held;
 use crate::Control;
 use crate::error::StatusError;
 
-/// Number of recent changes that clients can ask for without naming them.
+/// Number of most recent changes that a node tracks for progress reports.
 pub const RECENT_MAX: usize = 256;
 
-/// Kinds that operators write, without enrolments.
+/// Kinds that operators write, excluding enrolments of site nodes.
 const OPERATORS: [Kind; 9] = [
     Kind::Hub,
     Kind::Revocation,
@@ -36,7 +36,8 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
-    /// Returns the newest changes of operators. After a start, the node knows the last change of each document.
+    /// Updates and returns the most recent changes by operators. After a restart, only the last change of each document
+    /// is known.
     fn changes(&mut self, held: &Held) -> Result<Vec<HistoryEntry>, StoreError> {
         let mut follower = self.follower;
         let of_operators =
@@ -54,7 +55,8 @@ impl Recent {
         let mut entries = Vec::new();
         for (position, document) in places.drain(places.len().saturating_sub(RECENT_MAX)..) {
             let found = held.write_at(&document.scope(), position)?;
-            // Documents can also change by re-execution, after events of other documents.
+            // Replay triggered by another document's event can also change a document, so check that the event is its
+            // own.
             let is_of = |entry: &HistoryEntry| entry.event.header().document == document;
             entries.extend(found.filter(|entry| is_of(entry) && entry.effect.is_effective()));
         }
@@ -66,7 +68,7 @@ impl Recent {
 }
 
 impl Control {
-    /// Returns one of the newest changes, by the start of its id.
+    /// Finds a recent change by event id prefix.
     pub(crate) async fn recent_event(&self, prefix: &str) -> Result<Option<HistoryEntry>, StatusError> {
         let entries = self.recent_changes().await?;
         Ok(entries.into_iter().find(|entry| entry.event.id().to_string().starts_with(prefix)))

@@ -24,10 +24,10 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Makes the versions of the log with these random bits.
+    /// Creates the codec for the log with the random tag `log_tag`.
     pub fn new(log_tag: u64) -> Self {
-        // A tag of 23 bits keeps the number positive in 64 signed bits. It is never zero, so that no version
-        // is small.
+        // A 23-bit tag keeps versions positive as signed 64-bit integers. It is never zero, so that no version is a
+        // small number.
         Self { tag: (log_tag & 0x7f_ffff).max(1) }
     }
 
@@ -43,7 +43,8 @@ impl Versions {
         (self.tag << POSITION_BITS | position).to_string()
     }
 
-    /// Returns the position of a version. An empty text and `0` mean "any", which is `None`.
+    /// Returns the position in a version, or `None` for "any" (an empty string or `0`). Fails with 410 if the tag
+    /// differs.
     pub fn parse(&self, text: &str) -> Result<Option<u64>, StatusError> {
         if text.is_empty() || text == "0" {
             return Ok(None);

@@ -35,7 +35,7 @@ pub async fn read(control: &Control, document: &Document) -> Result<Option<Arc<R
     Ok(rollout.map_err(StatusError::internal)?.map(Arc::new))
 }
 
-/// Returns the names of the other hubs to which this node has a link.
+/// Returns the names of the other hubs with which this node has a session.
 pub async fn linked_hubs(control: &Control) -> Result<BTreeSet<String>, StatusError> {
     let hubs = control.read(|held| hubs::enrolled(held)).await?.map_err(StatusError::internal)?;
     let linked =

@@ -18,14 +18,14 @@ use crate::read_model::resolved_site::Resolved;
 /// Paths that determine which sites a resource selects.
 const DECIDING: [&str; 2] = ["/spec/selector", "/spec/lifecycle"];
 
-/// A resource's spec now, and before a change of whom it selects.
+/// A resource's current spec, plus its previous one if the change altered which sites it selects.
 pub struct Selection {
     document: Document,
     specs: Vec<Value>,
 }
 
 impl Selection {
-    /// Returns `None` for a change that is for all sites of its scope.
+    /// Returns the selection of an event, or `None` if it may affect all sites of its scope.
     pub fn of(held: &Held, event: &Event) -> Result<Option<Self>, StoreError> {
         let document = event.header().document.clone();
         let changes = |is: &dyn Fn(&str) -> bool| event.operations().iter().map(Operation::path).any(is);
@@ -49,7 +49,7 @@ impl Selection {
         Ok(Some(Self { specs: views.iter().map(|view| view.resource["spec"].clone()).collect(), document }))
     }
 
-    /// Returns a test of sites.
+    /// Returns a predicate for whether the change may affect a site.
     pub fn test(&self) -> impl Fn(&Resolved) -> bool {
         let (name, is_profile) = (self.document.name(), self.document.kind() == Kind::Profile);
         let reach = |spec| if is_profile { Reach::of_profile(spec) } else { Reach::of_override(name, spec) };

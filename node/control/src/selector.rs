@@ -53,7 +53,7 @@ impl LabelSelector {
         Ok(Self { requirements: requirements.collect::<Result<_, _>>()? })
     }
 
-    /// Returns the labels for which the selector allows one value.
+    /// Returns the labels that the selector constrains to exactly one value.
     pub fn fixed(&self) -> std::collections::BTreeMap<String, String> {
         let fixed = |requirement: &Requirement| match &requirement.test {
             Test::In(values) if values.len() == 1 => Some((requirement.key.clone(), values[0].clone())),
@@ -168,7 +168,7 @@ impl FieldSelector {
         )
     }
 
-    /// Parses a selector of these fields, each with its pointer.
+    /// Parses a selector that may use the given fields, each paired with its JSON pointer.
     pub fn parse_with(text: &str, fields: &[(&str, &'static str)]) -> Result<Self, SelectorError> {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         let terms = parts.map(|part| {
@@ -192,7 +192,7 @@ impl FieldSelector {
         self.terms.is_empty()
     }
 
-    /// Returns whether name and namespace of this resource satisfy every term.
+    /// Returns whether the resource satisfies every term.
     pub fn matches(&self, resource: &Value) -> bool {
         self.terms.iter().all(|(pointer, equal, value)| {
             let found = resource.pointer(pointer).and_then(Value::as_str).unwrap_or_default();

@@ -53,7 +53,7 @@ impl Threads {
     }
 }
 
-/// Runs work that may take long on a thread that blocks no request.
+/// Runs potentially slow work on tokio's blocking thread pool.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StatusError> {

@@ -57,7 +57,7 @@ impl Control {
         self.trace_subject(&subject, only).await
     }
 
-    /// Returns the site in question. Its namespace is that of the change by default.
+    /// Returns the namespace and name of the requested site. The namespace defaults to that of the change.
     pub fn site_asked(&self, subject: &Subject, namespace: Option<&str>, site: &str) -> (String, String) {
         let own = subject.document().namespace();
         let own = if own.is_empty() { self.local().namespace.as_str() } else { own };

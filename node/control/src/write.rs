@@ -69,7 +69,7 @@ pub enum Wish {
 /// How to handle fields that are not in a kind's schema (Kubernetes `fieldValidation`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnknownFields {
-    /// The node refuses the request as invalid.
+    /// Reject the request with 422 (the default).
     Invalid,
     /// Reject the request with 400 (`Strict`).
     Refused,
@@ -90,44 +90,44 @@ pub struct WriteRequest {
     pub caller: Caller,
     /// The reason to record in the history.
     pub reason: String,
-    /// The command that this write is a part of.
+    /// Id of the command that this write is part of.
     pub batch: Option<Batch>,
     /// Time of the write, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The client's name as a manager of fields.
+    /// Name of the client's field manager.
     pub manager: String,
     /// How to treat fields that the kind does not have.
     pub unknown_fields: UnknownFields,
-    /// Position at which the client read the document, as a precondition of a deletion.
+    /// Precondition of a deletion: the log position at which the client read the document.
     pub version: Option<u64>,
-    /// Incarnation that the client means, as a precondition of a deletion.
+    /// Precondition of a deletion: the uid (incarnation) that the client expects.
     pub uid: Option<String>,
     /// Whether to validate and preview the write without storing it.
     pub dry_run: bool,
-    /// Whether the caller has already checked an override against enforced paths, at all sites that it could
-    /// apply to.
+    /// Whether the caller of the write path checks the override against enforced paths itself, at all sites that it
+    /// could apply to, so that planning skips that check.
     pub is_within_bounds: bool,
 }
 
 /// Result of a write.
 #[derive(Debug, Clone)]
 pub struct WriteOutcome {
-    /// The resource after the write or dry run; for a deletion, the last one.
+    /// The resource after the write or dry run; for a deletion, its last state.
     pub view: View,
     /// Whether the document is new.
     pub created: bool,
-    /// Whether the document is deleted. Finalizers can hold it.
+    /// Whether the document was deleted. False while finalizers block the deletion.
     pub deleted: bool,
     /// Warnings about effects on sites, as far as these were computed.
     pub warnings: Vec<String>,
 }
 
-/// Plans and stages a write in one turn of the owner, so that no other write comes between.
+/// Plans and stages a write in a single command on the writer thread, so that no other write can interleave.
 pub fn write(control: &Control, held: &mut Held, request: WriteRequest) -> Result<WriteOutcome, StatusError> {
     Plan::new(control, held, request)?.write(control, held)
 }
 
-/// Returns a reason that ends with further words. It shortens the reason to make room for them.
+/// Appends `words` to a reason, truncating the reason so that the result fits the size limit.
 pub fn reason_with(reason: &str, words: &str) -> String {
     let room = NOTE_BYTES_MAX.saturating_sub(words.len() + 1);
     let kept = (0..=room.min(reason.len())).rfind(|end| reason.is_char_boundary(*end)).unwrap_or(0);

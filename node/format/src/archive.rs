@@ -170,7 +170,10 @@ fn chart_bytes(chart: &mut dyn Read, bytes_max: u64, depth: usize) -> io::Result
         Ok(())
     })?;
     if !is_tar {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the chart or a subchart is not a tar archive"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the chart or a subchart is not a tar archive",
+        ));
     }
     let bytes = stream.drain(bytes_max - subcharts_bytes)? + subcharts_bytes;
     if bytes > bytes_max { Err(chart_too_large()) } else { Ok(bytes) }

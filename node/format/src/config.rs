@@ -210,7 +210,9 @@ fn check_key(key: &str) -> Result<(), FormatError> {
     } else {
         Err(FormatError::Name {
             field: "key",
-            why: format!("{key:?} is not a valid ConfigMap key: letters, digits, '-', '_' and '.', at most 253"),
+            why: format!(
+                "{key:?} is not a valid ConfigMap key: letters, digits, '-', '_' and '.', at most 253"
+            ),
         })
     }
 }

@@ -279,7 +279,7 @@ impl Client {
         self.json(ask).await.map(Decoded::from)
     }
 
-    /// Sends a request and returns the answer's JSON.
+    /// Sends a request and returns the JSON body of the response.
     pub async fn json(&self, ask: Ask<'_>) -> Result<Value, ClientError> {
         Ok(self.answer(ask).await?.value)
     }

@@ -23,7 +23,10 @@ impl WholeFile {
         temporary.push(".part");
         let temporary = PathBuf::from(temporary);
         if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(Failure::Refused(format!("{} is not a regular file; choose another path", path.display())));
+            return Err(Failure::Refused(format!(
+                "{} is not a regular file; choose another path",
+                path.display()
+            )));
         }
         // An interrupted command may have left a temporary file with different permissions.
         remove_if_present(&temporary)

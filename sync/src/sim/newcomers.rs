@@ -43,9 +43,7 @@ pub(crate) fn are_served(world: &World) -> Result<(), Broken> {
                 }
             }
             if lacks > 0 {
-                return Err(broken(format!(
-                    "an empty replica does not accept {lacks} events of {scope}"
-                )));
+                return Err(broken(format!("an empty replica does not accept {lacks} events of {scope}")));
             }
         }
     }

@@ -70,7 +70,10 @@ impl Ours {
         }
         ours.pair.carry();
         let [here, there] = ours.ids()?;
-        ensure!(here == there && here.len() == work.documents * work.events_per_document, "both nodes must start with the full shared history");
+        ensure!(
+            here == there && here.len() == work.documents * work.events_per_document,
+            "both nodes must start with the full shared history"
+        );
         Ok(ours)
     }
 
@@ -95,7 +98,10 @@ impl Ours {
         let [here, there] = self.ids()?;
         ensure!(here == there, "nothing is missing any more");
         let [hub, other] = exchange.said;
-        ensure!((hub.event_bytes > 0) == (self.differences > 0), "events must be sent if and only if some are missing");
+        ensure!(
+            (hub.event_bytes > 0) == (self.differences > 0),
+            "events must be sent if and only if some are missing"
+        );
         let all = hub.bytes + other.bytes;
         let events = hub.event_bytes + other.event_bytes;
         Ok(Cost {

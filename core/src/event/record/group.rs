@@ -87,7 +87,10 @@ impl Group {
                 earlier.header().author_seq + 1,
                 "events of a group are consecutive"
             );
-            assert!(later.chain == chain && later.document.scope() == scope, "events of a group share one chain and scope");
+            assert!(
+                later.chain == chain && later.document.scope() == scope,
+                "events of a group share one chain and scope"
+            );
         }
         Self {
             chain,

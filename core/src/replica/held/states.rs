@@ -144,8 +144,9 @@ impl Held {
         match DocumentState::rebuild_from(self.past(document), events) {
             Ok(state) => Ok(Arc::new(state)),
             Err(error) => {
-                let reason =
-                    format!("the record of {document} is lost, and it cannot be rebuilt from its events: {error}");
+                let reason = format!(
+                    "the record of {document} is lost, and it cannot be rebuilt from its events: {error}"
+                );
                 Err(StoreError::Damaged { key: Some(keys::document(document)), reason })
             }
         }

@@ -152,8 +152,11 @@ impl fmt::Display for Defect {
                 f.write_str(" are lost; a peer that has them restores them, otherwise write them again")
             }
             Self::SetAside { scope, events } => {
-                write!(f, "{events} events of {scope} are quarantined and wait for what is lost; no action is \
-                     needed")
+                write!(
+                    f,
+                    "{events} events of {scope} are quarantined and wait for what is lost; no action is \
+                     needed"
+                )
             }
             Self::Missing(lost) => {
                 places(f, lost)?;

@@ -116,7 +116,9 @@ impl Replica {
         match self.merge(&[record.encode()]) {
             Ok(_) => Ok(events),
             Err(MergeError::Store(error)) => Err(error.into()),
-            Err(MergeError::Violation(error)) => unreachable!("a freshly signed tombstone must be valid: {error}"),
+            Err(MergeError::Violation(error)) => {
+                unreachable!("a freshly signed tombstone must be valid: {error}")
+            }
         }
     }
 

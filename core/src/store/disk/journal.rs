@@ -149,7 +149,10 @@ impl Journal {
     /// Removes and returns all changes, for a checkpoint. They stay in the file until the first record after
     /// [`Journal::restart`].
     pub(super) fn take(&mut self) -> Vec<Change> {
-        assert!(self.unwritten.bytes.is_empty(), "changes must be written to the journal before the engine gets them");
+        assert!(
+            self.unwritten.bytes.is_empty(),
+            "changes must be written to the journal before the engine gets them"
+        );
         std::mem::take(&mut self.changes).into_iter().collect()
     }
 

@@ -9,7 +9,7 @@ use driftless_format::yaml::to_yaml;
 use futures_util::TryStreamExt as _;
 use serde_json::{Value, json};
 
-/// Form of an answer.
+/// Representation of a response, negotiated from the `Accept` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// JSON; the handler chooses between resources and a `Table`.

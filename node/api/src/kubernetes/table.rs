@@ -11,7 +11,8 @@ use driftless_fleet::site_reports::cluster::OBJECTS;
 use driftless_format::time::{human_duration, parse_rfc3339};
 use serde_json::{Value, json};
 
-/// One column: heading, JSON type, priority (0 always shown, 1 with `-o wide`), and its cell.
+/// Table column: heading, JSON type, priority (0 is always shown, 1 only with `-o wide`), and the function that
+/// computes a cell from a resource and the current time.
 struct Column {
     name: &'static str,
     value_type: &'static str,

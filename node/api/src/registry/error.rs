@@ -7,7 +7,7 @@ use driftless_content::blobs::BlobError;
 use driftless_control::error::StatusError;
 use serde_json::json;
 
-/// A refusal.
+/// Error response of the OCI registry.
 #[derive(Debug)]
 pub(super) struct Error {
     status: StatusCode,

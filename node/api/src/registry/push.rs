@@ -154,8 +154,10 @@ impl Push<'_> {
         let mut bytes = vec![];
         loop {
             let part = timeout(IDLE_TIMEOUT, parts.next()).await;
-            let part = part.map_err(|_| broken(format!("no data received for {} s", IDLE_TIMEOUT.as_secs())))?;
-            let part = part.transpose().map_err(|error| broken(format!("the push was interrupted: {error}")))?;
+            let part =
+                part.map_err(|_| broken(format!("no data received for {} s", IDLE_TIMEOUT.as_secs())))?;
+            let part =
+                part.transpose().map_err(|error| broken(format!("the push was interrupted: {error}")))?;
             bytes.extend_from_slice(part.as_deref().unwrap_or_default());
             check_size(&upload, bytes.len() as u64)?;
             if bytes.len() >= WRITE_BYTES || (part.is_none() && !bytes.is_empty()) {

@@ -22,7 +22,7 @@ const IDLE_MS_MAX: u64 = 3_600_000;
 
 /// The unfinished pushes of a hub.
 pub(crate) struct Uploads {
-    /// The uploads that wait for their next request, by repository and id, each with the time of its last one.
+    /// Uploads that are waiting for their next request, by repository and id, each with the time of its last request.
     waiting: Mutex<BTreeMap<(Name, String), (Upload, u64)>>,
     running: Shares<String>,
     parsing: Semaphore,

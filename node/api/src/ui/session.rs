@@ -20,7 +20,7 @@ use crate::http::request::bearer;
 use crate::http::server::{Holder, Stop};
 use crate::{Api, Caller};
 
-/// Start of each session's token.
+/// Prefix of every session token.
 pub(crate) const PREFIX: &str = "session.";
 const LIFETIME_MS: u64 = 8 * 3_600_000;
 /// Maximum number of sessions per node. Further ones are rejected.
@@ -40,7 +40,8 @@ struct Session {
     expires_ms: u64,
 }
 
-/// `POST /v1/session`. A session's own token gets a new one with the same end, so a link with a token works once.
+/// `POST /v1/session`: creates a session. A session token is exchanged for a new one with the same expiry, so a sign-in
+/// link works only once.
 pub(crate) async fn begin(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
@@ -90,7 +91,7 @@ pub(crate) async fn end(State(api): State<Api>, headers: HeaderMap) -> Json<Valu
     Json(json!({"ended": ended.is_some()}))
 }
 
-/// Returns the holder of a session that lasts.
+/// Returns the credential holder of a session token, or `None` if the session is unknown or has ended.
 pub(crate) fn holder(api: &Api, token: &str) -> Option<Holder> {
     let session: Weak<Session> = Arc::downgrade(sessions(api).get(&key(token))?);
     let api = api.clone();

@@ -95,8 +95,9 @@ pub(crate) async fn wait_for(
 pub(crate) fn wait(text: Option<&str>, default_ms: u64) -> Result<Duration, StatusError> {
     let ms = match text {
         None => default_ms,
-        Some(text) => parse_duration(text)
-            .ok_or_else(|| StatusError::bad_request(format!("wait: {text:?} is not a duration such as 60s")))?,
+        Some(text) => parse_duration(text).ok_or_else(|| {
+            StatusError::bad_request(format!("wait: {text:?} is not a duration such as 60s"))
+        })?,
     };
     Ok(Duration::from_millis(ms).min(WAIT_MAX))
 }

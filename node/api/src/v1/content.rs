@@ -173,7 +173,8 @@ pub(crate) async fn push(
     let mut parts = body.into_data_stream();
     let late = |_| StatusError::bad_request(format!("no data received for {} s", IDLE_TIMEOUT.as_secs()));
     while let Some(part) = tokio::time::timeout(IDLE_TIMEOUT, parts.next()).await.map_err(late)? {
-        let part = part.map_err(|error| StatusError::bad_request(format!("the push was interrupted: {error}")))?;
+        let part =
+            part.map_err(|error| StatusError::bad_request(format!("the push was interrupted: {error}")))?;
         incoming = on_disk(move || incoming.write(&part).map(|()| incoming)).await.map_err(refused)?;
     }
     let now_ms = api.now_ms();
@@ -215,7 +216,11 @@ pub(crate) async fn metrics(api: &Api) -> Result<Vec<Metric>, StatusError> {
     let damaged = number(&summary["damaged"]);
     Ok(vec![
         gauge("driftless_content_bytes", "Size of the node's blobs.", "usedBytes"),
-        gauge("driftless_content_pinned_bytes", "Size of the pinned blobs, which are never evicted.", "pinnedBytes"),
+        gauge(
+            "driftless_content_pinned_bytes",
+            "Size of the pinned blobs, which are never evicted.",
+            "pinnedBytes",
+        ),
         gauge("driftless_content_limit_bytes", "Limit on the size of the node's blobs.", "limitBytes"),
         Metric::one(
             "driftless_content_damaged_blobs",

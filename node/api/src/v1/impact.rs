@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of resources in one question.
+/// Maximum number of resources per request.
 const RESOURCES_MAX: usize = 20_000;
 
 #[derive(Deserialize)]
@@ -32,11 +32,11 @@ struct Question {
     /// Planned deletions: kind, namespace and name.
     #[serde(default)]
     delete: Vec<Value>,
-    /// Maximum number of changed sites, above which the node refuses the question.
+    /// Maximum number of changed sites, above which the request is rejected.
     max_sites: Option<String>,
-    /// Number of changed sites that passes the limit of a namespace.
+    /// Number of changed sites that is permitted despite a lower namespace limit.
     permit_sites: Option<String>,
-    /// Whether the client only asks if it may make these changes. The limits of namespaces then count too.
+    /// Whether the client only wants to know if the changes would be allowed. The namespace limits then apply too.
     #[serde(default)]
     check: bool,
 }
@@ -64,7 +64,7 @@ pub(crate) async fn of_question(
     let apply: Vec<(Document, Value)> = apply.collect::<Result<_, StatusError>>()?;
     let delete = question.delete.iter().map(|name| document_of(&namespace, name));
     let delete = delete.collect::<Result<Vec<_>, _>>()?;
-    // The answer reveals current values, so the caller must be allowed to read them.
+    // The response reveals current values, so the caller must be allowed to read them.
     for document in apply.iter().map(|(document, _)| document).chain(&delete) {
         match document.kind() {
             Kind::Site => check_reading_site(&api, &caller, document)?,
@@ -108,7 +108,7 @@ pub(crate) async fn of_question(
     Ok(Json(tally.to_json(sites)))
 }
 
-/// Returns the document of a resource, or of an entry that names one.
+/// Returns the document that a resource or a `{kind, namespace, name}` reference identifies.
 fn document_of(namespace: &str, resource: &Value) -> Result<Document, StatusError> {
     let text = |pointers: &[&str]| {
         let found = pointers.iter().find_map(|pointer| resource.pointer(pointer)?.as_str());

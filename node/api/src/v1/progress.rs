@@ -35,7 +35,7 @@ use crate::http::metric::{Metric, MetricKind};
 use crate::http::request;
 use crate::{Api, Caller};
 
-/// Default number of changes in an answer.
+/// Default number of changes per response.
 const SHOWN: usize = 10;
 /// Time for which the progress of recent changes is cached, in milliseconds.
 const KEPT_MS: u64 = 1_000;
@@ -227,7 +227,7 @@ impl Api {
     }
 }
 
-/// Reports of hubs about one site.
+/// What all hubs report about one site, with one bit per queried event.
 #[derive(Default)]
 struct Heard {
     wants: Bits,

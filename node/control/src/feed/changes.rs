@@ -39,7 +39,7 @@ pub struct Object {
     pub name: Name,
     /// Number of the change that led to this state.
     pub number: u64,
-    /// Number of the change since which the document is as it is. Later changes moved only the status.
+    /// Number of the last change to the document itself. Later changes affected only the computed status.
     written_at: u64,
     /// The content of the object.
     pub state: State,
@@ -50,7 +50,7 @@ pub struct Object {
 pub struct Change {
     /// Sequence number of the change in its feed.
     pub number: u64,
-    /// Log position whose changes the feed includes after this one.
+    /// Log position that the feed reflects as of this change.
     position: u64,
     before: Option<Arc<Object>>,
     after: Option<Arc<Object>>,
@@ -100,7 +100,8 @@ impl Changes {
         }
     }
 
-    /// Takes the present state of an object; `None` if it is gone. `position` is the log position of the news.
+    /// Sets the current state of an object, or deletes it for `None`, and records a change if clients would see a
+    /// difference. `position` is the log position that the state reflects.
     pub fn set(&mut self, numbers: &Numbers, position: u64, name: Name, state: Option<State>) {
         let before = self.objects.get(&name).cloned();
         let Some(state) = state else {
@@ -151,7 +152,7 @@ impl Changes {
         }
     }
 
-    /// Returns the number of the last change. A list of the present objects has this version.
+    /// Returns the number of the last change, which is the version of a list of the current objects.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -161,7 +162,7 @@ impl Changes {
         self.objects.get(name)
     }
 
-    /// Returns the objects that follow a name, by namespace and name.
+    /// Returns the objects that sort after `after`, ordered by namespace and name.
     pub fn objects(&self, after: Option<&Name>) -> impl Iterator<Item = &Arc<Object>> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.objects.range((start, Bound::Unbounded)).map(|(_, object)| object)
@@ -183,8 +184,8 @@ impl Changes {
         Some(object.state.position)
     }
 
-    /// Returns a log position whose changes the feed included at a number that it gave; `None` if the feed did not
-    /// give it, or does not know it any more.
+    /// Returns the log position that the feed reflected at change `number`; `None` if this feed did not assign that
+    /// number or no longer retains it.
     pub fn position_of(&self, number: u64) -> Option<u64> {
         if let Ok(at) = self.kept.binary_search_by_key(&number, |change| change.number) {
             return Some(self.kept[at].position);

@@ -53,7 +53,7 @@ pub struct State {
 /// Serialised part of a resource that comes from its stored document.
 #[derive(Debug)]
 pub struct Written {
-    /// Metadata that selectors read, at its place in the resource.
+    /// The resource reduced to the metadata that selectors read.
     pub selectable: Value,
     /// Distinguishes an object from a later one of the same name.
     pub(super) uid: Value,
@@ -62,7 +62,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Encodes a resource. It drops the version, and a status that the node computes.
+    /// Serialises a resource without its version, and without its status if the node computes that.
     pub fn new(resource: &Value, is_status_computed: bool) -> Self {
         Self::with(resource["metadata"].clone(), &Ownership::default(), resource, is_status_computed)
     }
@@ -129,7 +129,7 @@ impl State {
         written + self.status.as_ref().map_or(0, |status| status.len())
     }
 
-    /// Adds the JSON of the resource to `out`. `opening` comes from [`opening`].
+    /// Appends the resource's JSON to `out`. `opening` comes from [`opening`].
     pub fn write_to(&self, out: &mut String, opening: &str, version: &str) {
         out.extend([opening, version, "\",", &self.written.text]);
         if let Some(status) = &self.status {
@@ -143,18 +143,17 @@ fn write(text: &mut Vec<u8>, value: &impl Serialize) {
     serde_json::to_writer(text, value).expect("a value is JSON, and memory takes it");
 }
 
-/// Returns a value as JSON, in half the time of `to_string`.
+/// Serialises a value to JSON, about twice as fast as `Value::to_string`.
 pub fn text_of(value: &Value) -> String {
     serde_json::to_string(value).expect("a value is JSON")
 }
 
-/// Returns the start of each resource of a kind, up to its version.
+/// Returns the JSON prefix of every resource of a kind, up to the value of its `resourceVersion`.
 pub fn opening(api_version: &str, kind: &str) -> String {
     format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","metadata":{{"resourceVersion":""#)
 }
 
-/// Renders a resource as it was written, now or in the past. It has no status that a node computes of the
-/// present.
+/// Renders a current or past resource as stored, without a computed status.
 pub fn as_it_was(control: &Control, view: &View) -> Value {
     let mut resource = metadata::shown(&view.resource);
     resource["metadata"]["resourceVersion"] = json!(control.versions().format(view.version));
@@ -162,7 +161,7 @@ pub fn as_it_was(control: &Control, view: &View) -> Value {
     resource
 }
 
-/// Returns the path of a resource, with a hash of the content that is shown.
+/// Returns a resource's `selfLink`: its path, with a hash of its content as the fragment.
 pub(super) fn self_link(view: &View) -> String {
     let document = &view.document;
     let plural = Served::by_kind(view.document.kind()).plural;

@@ -113,7 +113,7 @@ impl Source {
         Ok(true)
     }
 
-    /// Takes the changes of documents up to a durable position. Each turn of the replica's owner reads a few hundred.
+    /// Applies document changes up to the position `durable`, reading them in batches of a few hundred.
     async fn take_documents(
         &mut self,
         control: &Control,
@@ -164,7 +164,7 @@ impl Source {
         let present: Vec<View> = documents.iter().filter_map(|(_, view)| view.clone()).collect();
         let mut statuses: BTreeMap<Document, Value> =
             self.statuses.of(control, &present, position).await?.into_iter().collect();
-        // Numbers follow the order of writes.
+        // Assign change numbers in the order of the writes.
         documents.sort_by_key(|(_, view)| view.as_ref().map(|view| view.version));
         let mut states = Vec::with_capacity(documents.len());
         for (document, view) in documents {
@@ -216,7 +216,7 @@ impl Source {
     }
 }
 
-/// Returns the resource of a namespace.
+/// Builds the Kubernetes `Namespace` object for a name.
 pub fn namespace(name: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -235,7 +235,8 @@ fn moved(subject: Subject, changes: &[Change]) -> BTreeSet<String> {
     moving.map(|document| document.namespace().to_owned()).collect()
 }
 
-/// Reads what changed, or all names if the replica has dropped changes. A damaged document keeps its last state.
+/// Reads the changed documents, or all names if the replica no longer retains the changes. A damaged document keeps its
+/// last state.
 fn news(
     control: &Control,
     held: &Held,

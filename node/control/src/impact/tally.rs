@@ -185,7 +185,7 @@ impl Tally {
         }
     }
 
-    /// Returns the answer; `sites` is the total number of sites.
+    /// Renders the impact response. `sites` is the total number of sites.
     pub fn to_json(&self, sites: usize) -> Value {
         let effects: BTreeMap<&str, usize> = Effect::ALL
             .into_iter()

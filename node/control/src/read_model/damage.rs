@@ -88,7 +88,7 @@ impl Control {
         &self.0.sites.every.damaged
     }
 
-    /// Fails if a document is damaged, for answers that would otherwise call it absent.
+    /// Fails if any of the documents is damaged, so that a response does not wrongly report it as absent.
     pub async fn refuse_damaged(&self, documents: Vec<Document>) -> Result<(), StatusError> {
         let read = self.read(move |held| {
             documents.iter().try_for_each(|document| {
@@ -98,7 +98,7 @@ impl Control {
         read.await?.map_err(StatusError::internal)
     }
 
-    /// Reads the documents that exist and are not damaged, in groups of [`DOCUMENTS_PER_READ`].
+    /// Reads documents in batches of [`DOCUMENTS_PER_READ`], omitting missing and damaged ones.
     pub async fn undamaged_views(&self, documents: Vec<Document>) -> Result<Vec<View>, StatusError> {
         let mut views = Vec::with_capacity(documents.len());
         for documents in documents.chunks(DOCUMENTS_PER_READ).map(<[Document]>::to_vec) {

@@ -33,7 +33,7 @@ pub struct Mask {
 }
 
 impl Mask {
-    /// Returns the masks of a site. Costs nothing without a local override.
+    /// Returns the values that the site's local override masks. Skips resolution if the site has no local override.
     pub fn all(inputs: &Inputs<'_>) -> Vec<Self> {
         let is_local = |name: &str| name.strip_suffix(".local") == Some(inputs.site.name);
         if !inputs.overrides.iter().any(|object| is_local(object.name)) {
@@ -59,13 +59,14 @@ impl Mask {
     }
 }
 
-/// Says what a site's local override hides, if anything.
+/// Returns a message that lists the masked values, or `None` if there are none.
 pub fn message(masks: &[Mask]) -> Option<String> {
     let all: Vec<String> = masks.iter().map(Mask::said).collect();
     (!all.is_empty()).then(|| format!("the local override hides {}", all.join(", ")))
 }
 
-/// Returns a warning for the write of a local override, or of an operator's override that one hides.
+/// Returns a warning if the override being written masks central values (a local override), or is itself masked by the
+/// site's local override.
 pub fn warning(
     control: &Control,
     held: &Held,

@@ -37,7 +37,7 @@ pub struct ShownPresence {
 }
 
 impl ShownPresence {
-    /// Reads the present presence of a site.
+    /// Captures a site's current presence.
     pub fn now(control: &Control, site: &Document) -> Self {
         let presence = control.node().presence(site.namespace(), site.name());
         let now_ms = control.now_ms();
@@ -76,7 +76,7 @@ impl ShownPresence {
     }
 }
 
-/// Adds the present times to a `Site` resource, for a table.
+/// Adds the current `lastSeen` and `asOf` timestamps to a `Site` resource, for table output.
 pub fn with_times(control: &Control, mut site: Value) -> Value {
     let name = |key: &str| site["metadata"][key].as_str().unwrap_or_default();
     let presence = control.node().presence(name("namespace"), name("name"));

@@ -17,7 +17,7 @@ use crate::Control;
 /// Maximum number of paths or sites that a condition names.
 const NAMED_MAX: usize = 5;
 
-/// The reach of profiles, by name.
+/// Site counts of each profile, by profile name.
 pub type Reaches = BTreeMap<String, Reach>;
 
 /// The fields of a profile that its status depends on, and the site counts last published.
@@ -32,7 +32,7 @@ pub struct Published {
 }
 
 impl Published {
-    /// Reads a `Profile` resource.
+    /// Extracts the relevant fields from a `Profile` resource.
     pub fn of(profile: &Value) -> Self {
         let spec = &profile["spec"];
         let lifecycle = spec["lifecycle"].as_str().map(str::to_owned);
@@ -44,7 +44,7 @@ impl Published {
         }
     }
 
-    /// Returns the status with this reach, unless it is as before.
+    /// Records `reach` and returns the new status, or `None` if the counts are unchanged.
     pub fn news(&mut self, reach: Reach) -> Option<Value> {
         let status = (self.shown.as_ref() != Some(&reach)).then(|| reach.status(self));
         self.shown = Some(reach);
@@ -76,7 +76,7 @@ pub struct Reach {
     failures: BTreeSet<String>,
 }
 
-/// Counts the sites that these profiles reach.
+/// Counts, for each of `profiles`, the sites that it applies to.
 pub fn reaches(control: &Control, sites: &[Arc<Resolved>], profiles: Vec<String>) -> Reaches {
     let now_ms = control.now_ms();
     let mut reaches: Reaches = profiles.into_iter().map(|name| (name, Reach::default())).collect();

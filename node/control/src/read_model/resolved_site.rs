@@ -26,7 +26,7 @@ pub struct Outcome {
     pub apps: Vec<String>,
     /// The apps that follow a channel, each with that channel.
     pub(crate) channels: Vec<(String, String)>,
-    /// Whether the layers give the site Kubernetes objects.
+    /// Whether the desired configuration includes Kubernetes objects.
     has_objects: bool,
     /// The conditions that follow from resolution alone.
     pub conditions: Vec<Value>,
@@ -46,7 +46,7 @@ pub struct Outcome {
     pub damaged: Vec<Document>,
 }
 
-/// A site with its desired configuration.
+/// A site's documents together with the summary of its desired configuration.
 pub struct Resolved {
     /// The `Site` resource and the report of its nodes.
     pub facts: Arc<SiteFacts>,
@@ -85,7 +85,8 @@ impl Outcome {
         }
     }
 
-    /// Withdraws a resolution from the readable documents if a damaged document of the namespace could change it.
+    /// Replaces the summary, which was computed from the readable documents, with a `DocumentDamaged` failure if one of
+    /// the `damaged` documents could affect the site.
     pub(crate) fn unless_damaged(
         self: Arc<Self>,
         site: &Document,
@@ -151,19 +152,20 @@ impl Resolved {
         self.outcome.failed.is_none().then(|| self.behind().next().is_none())
     }
 
-    /// Returns a condition that a node reported. False conditions come first.
+    /// Returns the condition of type `kind` from the nodes' reports, preferring one whose status is `False`.
     pub(crate) fn reported(&self, kind: &str) -> Option<Value> {
         let found = self.reports().filter_map(|report| Some((report, report.condition(kind)?)));
         let (report, condition) = found.min_by_key(|(_, condition)| condition["status"] != "False")?;
         Some(self.by(&report, condition.clone()))
     }
 
-    /// Returns the condition `Healthy`, if a node of the site has a check.
+    /// Returns the worst `Healthy` condition among the site's nodes; `None` if none has a health check.
     pub fn healthy(&self) -> Option<Value> {
         self.worst(HEALTHY, "NoCheck")
     }
 
-    /// Returns the condition `Compliant`, if a node of the site observes anything.
+    /// Returns the site's `Compliant` (no drift) condition; `None` if no node observes drift. `True` becomes `Unknown`
+    /// if the site is not connected or a node does not report drift.
     pub fn compliant(&self, is_heard: bool) -> Option<Value> {
         let found = self.worst(COMPLIANT, "NothingObserved")?;
         let unknown = |reason, message| Some(condition(COMPLIANT, "Unknown", reason, message));
@@ -202,7 +204,7 @@ impl Resolved {
         Some(condition("Cluster", status, state, message))
     }
 
-    /// Returns the worst state of content among the nodes, if the site needs any.
+    /// Returns the worst content download state among the site's nodes; `None` if the site needs no content.
     pub fn content_state(&self) -> Option<&'static str> {
         CONTENT_STATES
             .into_iter()
@@ -311,13 +313,13 @@ pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value
     json!({"type": kind, "status": status, "reason": reason, "message": message})
 }
 
-/// Reason of a condition that is unknown, and of a rollout that waits, because a document is damaged.
+/// Reason given by an unknown condition or a waiting rollout when the cause is a damaged document.
 pub(crate) const DOCUMENT_DAMAGED: &str = "DocumentDamaged";
 
 /// States of the content at a site, worst first.
 pub const CONTENT_STATES: [&str; 5] = ["Invalid", "NoRoom", "Waiting", PREFETCHING, "Complete"];
 
-/// Reasons for not running the desired configuration that are no failures.
+/// Reasons of a false `Applied` condition that mean waiting rather than failure.
 pub(crate) const WAITS: [&str; 5] = ["Held", OUTSIDE_WINDOW, PREFETCHING, "Pending", "NoProfile"];
 
 /// Returns the hash of the active configuration, as the site reports it.

@@ -31,7 +31,7 @@ pub(crate) const FEW_SITES: usize = 64;
 /// Maximum number of cached namespaces.
 const NAMESPACES_MAX: usize = 4_096;
 
-/// Every site of a namespace with its desired configuration.
+/// All resolved sites of a namespace, by `Site` document.
 pub type EverySite = Arc<BTreeMap<Document, Arc<Resolved>>>;
 
 /// Cache of resolved sites, by namespace.
@@ -61,14 +61,14 @@ struct Known {
     repairs: u64,
 }
 
-/// Returns every site of a namespace with its desired configuration. Costs only the changes since the last
-/// call.
+/// Returns all resolved sites of a namespace. The cost is proportional to the changes since the last call.
 pub async fn every_site(control: &Control, namespace: &str) -> Result<EverySite, StatusError> {
     let durable = *control.node().positions().borrow();
     read_known(control, namespace, durable, |known| Arc::clone(&known.sites)).await
 }
 
-/// Returns the objects that the present sites of a namespace need, without the damaged ones, and the names of those.
+/// Returns the resolution inputs for the existing sites of a namespace, excluding damaged documents, and the names of
+/// the documents excluded.
 pub(crate) fn readable_inputs(
     control: &Control,
     held: &Held,
@@ -104,12 +104,12 @@ pub(crate) async fn sites_of(
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Users {
     pub sites: usize,
-    /// Number of all sites of the namespace.
+    /// Total number of sites in the namespace.
     pub total: usize,
     pub position: u64,
 }
 
-/// Counts the users of a profile, an app or a release. Returns `None` for another document.
+/// Counts the sites that use a profile, an app or a release. Returns `None` for other kinds.
 pub(crate) async fn users(control: &Control, document: &Document) -> Result<Option<Users>, StatusError> {
     let scope = document.scope();
     let app = match scope.kind() {
@@ -166,7 +166,8 @@ impl Sites {
 }
 
 impl Known {
-    /// An edge has one site and little memory. So it keeps no objects, and starts over after each change that matters.
+    /// Updates the cache on an edge, which has one site and little memory: it keeps no resolution inputs, and rebuilds
+    /// from scratch after each relevant change.
     async fn catch_up_at_edge(&mut self, control: &Control, namespace: &str) -> Result<(), StatusError> {
         if self.position.take().is_some() && control.local().namespace == namespace {
             let own = control.clone();
@@ -188,7 +189,7 @@ impl Known {
         let mut follower = self.follower;
         let is_first = self.desired.is_none();
         if is_first && control.local().site.is_none() {
-            // The first reading of all objects is too long for this thread.
+            // The initial load of all inputs is too slow to run on the calling thread.
             let (own, of) = (own.clone(), of.clone());
             control
                 .read(move |held| readable_inputs(&own, held, &of))
@@ -210,7 +211,8 @@ impl Known {
         };
         let (follower, mut changed, (desired, mut damaged), mut sites) =
             control.read_briefly(read).await?.map_err(StatusError::internal)?;
-        // The sites are at least as new as the changes. The follower lists newer changes again.
+        // The sites read here are at least as new as `changed`. The follower reports any newer changes on the next
+        // update.
         let facts = loop {
             if let Some((facts, damaged_sites)) = sites {
                 damaged.extend(damaged_sites);

@@ -49,7 +49,7 @@ pub(crate) struct Cache {
 type Remembered = ([u8; 32], Arc<Outcome>);
 
 impl Control {
-    /// Returns the read model of the fleet. Requests use it in turns of the replica's owner.
+    /// Locks the fleet's read model. Requests use it inside their reads of the replica.
     pub fn model(&self) -> MutexGuard<'_, ReadModel> {
         self.0.sites.model.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -80,7 +80,8 @@ impl Control {
         NamespaceInputs::collect_for(held, &facts, &mut relevant).map(Arc::new)
     }
 
-    /// Returns whether an edge's site resolves as at the last call of [`Control::inputs_of_sites`].
+    /// Returns whether no change since the last call of [`Control::inputs_of_sites`] affects the resolution of this edge's
+    /// site.
     pub(crate) fn passes_over_changes(&self, held: &Held) -> bool {
         self.0.sites.relevant.lock().unwrap_or_else(PoisonError::into_inner).passes_over(held)
     }
@@ -100,7 +101,7 @@ impl Control {
         Ok(inputs)
     }
 
-    /// Returns the threads that requests about many sites share.
+    /// Returns the worker threads shared by requests that resolve many sites.
     pub fn threads(&self) -> &Threads {
         &self.0.sites.threads
     }
@@ -112,7 +113,7 @@ impl Control {
         self.read(move |held| control.inputs(held, &namespace)).await?.map_err(StatusError::internal)
     }
 
-    /// Returns the inputs with some resources changed or removed.
+    /// Returns a copy of `inputs` with the `changed` resources replaced, or removed for `None`.
     pub async fn desired_with(
         &self,
         desired: Arc<NamespaceInputs>,
@@ -127,7 +128,7 @@ impl Control {
     }
 }
 
-/// Resolves sites of a namespace, unless a cached result is still valid.
+/// Resolves the given sites of a namespace, reusing cached results that are still valid.
 pub async fn resolved(
     control: &Control,
     namespace: &str,
@@ -154,7 +155,8 @@ pub async fn resolved(
     .await
 }
 
-/// Computes the status of each site among some documents. It keeps nothing, and costs only these sites.
+/// Computes the status of each `Site` in `views` (`None` for other kinds), without caching and without resolving other
+/// sites.
 pub(crate) async fn statuses_once(
     control: &Control,
     views: &[View],
@@ -216,7 +218,7 @@ impl Cache {
     }
 }
 
-/// Returns the status of a site: its own report, with what this node computes.
+/// Builds a site's status from its own report and the fields that this node computes.
 pub fn status(control: &Control, resolved: &Resolved, shown: &ShownPresence) -> Value {
     let mut status = match resolved.facts.report.as_deref().and_then(|report| report.get("status")) {
         Some(Value::Object(fields)) => fields.clone(),

@@ -37,7 +37,7 @@ pub(crate) async fn every_fact_and<T: Send + 'static>(
     }
 }
 
-/// Returns every site of a namespace. Unchanged sites keep their earlier allocation.
+/// Returns the facts of every site in a namespace. Unchanged sites share their previous allocation.
 pub async fn every_fact(control: &Control, namespace: &str) -> Result<SitesFacts, StatusError> {
     loop {
         let own = control.clone();
@@ -49,14 +49,15 @@ pub async fn every_fact(control: &Control, namespace: &str) -> Result<SitesFacts
     }
 }
 
-/// Resolves some sites of a namespace, also while documents of it are damaged.
+/// Resolves the given sites of a namespace, tolerating damaged documents.
 pub async fn some_sites(
     control: &Control,
     namespace: &str,
     sites: Vec<View>,
 ) -> Result<Vec<Arc<Resolved>>, StatusError> {
     let names: Vec<Document> = sites.iter().map(|site| site.document.clone()).collect();
-    // Resolving only these sites is cheaper, but fails at a damaged document. Any other failure recurs below.
+    // Resolving only these sites is cheaper, but fails on a damaged document. Any other error recurs in the fallback
+    // below.
     if !has_damage(control, namespace)
         && let Ok(sites) = resolved(control, namespace, sites).await
     {
@@ -66,7 +67,7 @@ pub async fn some_sites(
     Ok(names.iter().filter_map(|site| every.get(site).cloned()).collect())
 }
 
-/// Computes statuses as [`statuses_once`] does, also while documents are damaged.
+/// Like [`statuses_uncached`], but tolerates damaged documents.
 pub async fn statuses_of_page(control: &Control, views: &[View]) -> Result<Vec<Option<Value>>, StatusError> {
     let mut statuses = Vec::with_capacity(views.len());
     for views in views.chunk_by(|a, b| a.document.namespace() == b.document.namespace()) {

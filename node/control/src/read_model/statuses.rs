@@ -20,7 +20,7 @@ use crate::Control;
 use crate::error::StatusError;
 use crate::threads::blocking;
 
-/// Statuses by document.
+/// Computed statuses, each with its document.
 pub type Found = Vec<(Document, Value)>;
 
 /// Inputs of the last computed status of each site and profile, by namespace.
@@ -41,7 +41,7 @@ pub(crate) fn is_computed(kind: Kind) -> bool {
     matches!(kind, Kind::Site | Kind::Profile)
 }
 
-/// Returns whether a change of one kind can change the computed status of the other.
+/// Returns whether a change to a document of kind `changed` can affect the computed status of kind `computed`.
 pub fn can_move(changed: Kind, computed: Kind) -> bool {
     let decides = matches!(
         changed,
@@ -51,7 +51,7 @@ pub fn can_move(changed: Kind, computed: Kind) -> bool {
 }
 
 impl Statuses {
-    /// Computes the statuses of documents that are new or have changed, as of a log position or a later one.
+    /// Computes and starts tracking the statuses of new or changed documents, as of log position `position` or later.
     pub async fn of(
         &mut self,
         control: &Control,
@@ -93,8 +93,8 @@ impl Statuses {
         self.profiles.get_mut(namespace).map(|profiles| profiles.remove(document));
     }
 
-    /// Computes the statuses that may have changed. `moved` names the namespaces in which an input of them was
-    /// written, and `looks` says whether to read presence again.
+    /// Recomputes the statuses that may have changed. `changed_namespaces` lists the namespaces in which a status input
+    /// was written, and `poll_presence` says whether to refresh presence too.
     pub async fn news(
         &mut self,
         control: &Control,
@@ -160,14 +160,14 @@ impl Statuses {
         Ok(Some(status.map(|status| (profile.clone(), status)).collect()))
     }
 
-    /// Reads the presence of one site again, and returns its status if that changed.
+    /// Refreshes the presence of one site, and returns its status if that changed.
     pub fn look_at(&mut self, control: &Control, document: &Document) -> Option<Value> {
         self.sites.get_mut(document.namespace())?.get_mut(document)?.news(control, document, true)
     }
 }
 
 impl Site {
-    /// Returns the new status, unless it is as before.
+    /// Returns the site's new status, or `None` if it is unchanged.
     fn news(&mut self, control: &Control, document: &Document, looks: bool) -> Option<Value> {
         if self.shown.is_some() && !looks {
             return None;

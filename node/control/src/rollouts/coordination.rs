@@ -41,7 +41,7 @@ struct Task {
 }
 
 impl Control {
-    /// Carries rollouts out until the node stops. A hub runs this once; `by` is its name in histories.
+    /// Drives rollouts until the node stops. A hub calls this once; `by` is the author name recorded in its events.
     pub async fn coordinate_rollouts(self, by: String) {
         let mut positions = self.node().positions();
         let mut task = Task {

@@ -46,7 +46,7 @@ pub struct Subject {
     pub author: String,
     /// Reason why the event has no effect, if it has none.
     pub void: Option<Why>,
-    /// Schema version that the event needs, if this software cannot execute it.
+    /// Schema version that the event requires, if this release cannot apply it.
     pub(crate) needs_version: Option<u32>,
     pub(crate) fate: Fate,
     /// Current state of the document.
@@ -69,7 +69,7 @@ impl Subject {
     }
 }
 
-/// Finds a change. Fails if this node holds nothing of it.
+/// Looks up a change. Fails with 404 if this node has not stored it.
 pub async fn find(control: &Control, change: &ChangeName) -> Result<Subject, StatusError> {
     let entry = match change {
         ChangeName::Last(document) => last_of(control, document.clone()).await?,
@@ -78,8 +78,8 @@ pub async fn find(control: &Control, change: &ChangeName) -> Result<Subject, Sta
     control.read(move |held| describe(held, entry)).await?.map_err(StatusError::internal)
 }
 
-/// Finds a change that the caller may read. A refusal reveals nothing about an event that was named by its
-/// id.
+/// Looks up a change and checks that the caller may read it. For an event given by id, the error reveals nothing about
+/// its document.
 pub async fn find_readable(
     control: &Control,
     caller: &Caller,

@@ -113,7 +113,8 @@ async fn write_for_few(
     request: WriteRequest,
     asked: Option<MaxSites>,
 ) -> Result<Option<WriteOutcome>, StatusError> {
-    // A client with a limit of its own is also warned of sites that would fail.
+    // A client that sets its own limit also expects warnings about sites that would fail, which requires resolving
+    // them.
     let users = users(control, &request.document).await?.filter(|users| asked.is_none() || users.sites == 0);
     let Some(users) = users else { return Ok(None) };
     let own = control.clone();

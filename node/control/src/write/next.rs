@@ -150,7 +150,8 @@ fn applied(
     owners.apply(live, applied).map_err(|conflicts| StatusError::apply_conflict(&conflicts))
 }
 
-/// Applies a JSON Patch. It sees the version that the client named, if that is the present one.
+/// Applies a JSON Patch. If the patch mentions a `resourceVersion` that is still current, the patched resource shows
+/// that version, so that a `test` on it passes.
 fn patched(control: &Control, before: &View, live: &Value, patch: &Value) -> Result<Value, StatusError> {
     const VERSION: &str = "/metadata/resourceVersion";
     let named_versions =
@@ -169,7 +170,7 @@ fn patched(control: &Control, before: &View, live: &Value, patch: &Value) -> Res
     })
 }
 
-/// Checks that a client means the present state, if its resource says which one it read.
+/// Enforces the `uid` and `resourceVersion` preconditions in a submitted resource.
 fn check_identity(
     control: &Control,
     before: &View,

@@ -121,7 +121,7 @@ impl Plan {
             && (self.document.kind() != Kind::Profile || self.resource().is_none_or(is_same))
     }
 
-    /// Stages the change, in the turn of the owner that planned it. A dry run stages nothing.
+    /// Stages the change, in the same writer-thread command that planned it. A dry run stages nothing.
     pub(crate) fn write(self, control: &Control, held: &mut Held) -> Result<WriteOutcome, StatusError> {
         if self.is_dry_run {
             return Ok(self.preview());
@@ -157,7 +157,7 @@ impl Plan {
         Ok(WriteOutcome { view, created, deleted, warnings: vec![] })
     }
 
-    /// Stages the change in a later turn of the owner. Returns `None` if the document has changed since.
+    /// Stages the change in a later writer-thread command. Returns `None` if the document has changed since planning.
     pub(crate) fn write_later(
         self,
         control: &Control,

@@ -51,7 +51,7 @@ impl MaxSites {
         }
     }
 
-    /// Refuses a change of more sites than a client allows. `first` names some of them.
+    /// Rejects a change of more sites than this client limit allows. `first` lists some of them for the message.
     pub fn check(self, changed: usize, sites: usize, first: &[String]) -> Result<(), StatusError> {
         let limit = self.of(sites);
         if changed <= limit {
@@ -69,12 +69,12 @@ pub struct Limits {
     pub asked: Option<MaxSites>,
     /// The limit of the namespace.
     pub of_namespace: Option<MaxSites>,
-    /// The number that passes the namespace's limit.
+    /// Number of sites that is permitted despite a lower namespace limit.
     permit: Option<usize>,
 }
 
 impl Limits {
-    /// Reads the limit of a namespace. One that cannot be read refuses the change.
+    /// Reads a namespace's limit and combines it with the client's. An unparsable limit rejects the change.
     pub fn of(held: &Held, namespace: &str, asked: Option<MaxSites>) -> Result<Self, StatusError> {
         let of_namespace = stored(held, namespace)?.map_err(|why| {
             StatusError::too_many_sites(format!(
@@ -93,7 +93,8 @@ impl Limits {
         }
     }
 
-    /// Reads the limits on a change of one document. Sites write only about themselves, and operators may mend the limit.
+    /// Reads the limits for a change of one document. Documents that sites write are exempt from the namespace limit,
+    /// and an unparsable limit does not block a write that may fix it.
     pub fn on(held: &Held, document: &Document, asked: Option<MaxSites>) -> Result<Self, StatusError> {
         let concerns_sites = matches!(
             document.kind(),
@@ -107,17 +108,18 @@ impl Limits {
         }
     }
 
-    /// Adds the number in a resource's annotation.
+    /// Raises the permit to the number in the resource's annotation, if that is higher.
     pub fn permitted_by(self, resource: &Value) -> Self {
         Self { permit: self.permit.max(site_limit::permit(resource)), ..self }
     }
 
-    /// Returns the words that record the number in the history, if it can pass a limit.
+    /// Returns the suffix that records the permit in the event's reason, if there is both a permit and a namespace
+    /// limit.
     pub fn record(self) -> Option<String> {
         self.of_namespace.and(self.permit).map(|permit| format!("[max-sites {permit}]"))
     }
 
-    /// Returns how many of so many sites may change; `None` for any number.
+    /// Returns how many sites may change out of a total of `sites`; `None` means unlimited.
     pub fn allowed(self, sites: usize) -> Option<usize> {
         let of_namespace = self.of_namespace.map(|limit| limit.of(sites).max(self.permit.unwrap_or(0)));
         self.asked.map(|asked| asked.of(sites)).into_iter().chain(of_namespace).min()
@@ -154,5 +156,5 @@ fn refusal((changed, sites, first): (usize, usize, &[String]), limit: &str, advi
     ))
 }
 
-/// Maximum number of sites that a refusal or a warning names.
+/// Maximum number of sites listed in an error or warning message.
 pub const SITES_NAMED_MAX: usize = 5;

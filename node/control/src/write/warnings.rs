@@ -13,7 +13,7 @@ use crate::impact::{Changed, Effect};
 use crate::kinds::Served;
 use crate::write::site_limits::SITES_NAMED_MAX;
 
-/// Conditions of a resource that show a problem.
+/// Condition types that produce a warning when true.
 const BAD: [&str; 3] = ["Ambiguous", "Failed", crate::read_model::masks::MASKED];
 
 /// Warning about a profile or override that selects no site. `ignoreWarning=NothingMatched` suppresses it.
@@ -43,7 +43,8 @@ pub(crate) fn of_sites(changed: &[Changed<'_>]) -> Vec<String> {
     fails.into_iter().chain(none).collect()
 }
 
-/// Returns all warnings about an accepted resource, with its computed status. `of_sites` holds those about sites.
+/// Returns all warnings about an accepted resource, given its computed status. `of_sites` contains the warnings about
+/// affected sites.
 pub fn of_resource(
     document: &Document,
     resource: &Value,

@@ -58,7 +58,8 @@ pub(crate) fn draft(replica: &Held, writes: &[Write]) -> Result<Value, Refused> 
 
 fn event(replica: &Held, write: &Write) -> Result<Option<Event>, Refused> {
     let mut random = [0; 16];
-    getrandom::fill(&mut random).map_err(|_| Refused::Request("the system's random number generator failed"))?;
+    getrandom::fill(&mut random)
+        .map_err(|_| Refused::Request("the system's random number generator failed"))?;
     let chain = ChainId { author: Author(replica.fleet().0), boot: Boot::of_hub(random) };
     Ok(replica.draft(write, chain)?)
 }

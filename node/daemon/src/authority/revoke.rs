@@ -146,7 +146,11 @@ fn keep_withdrawn(replica: &mut Held, revocation: &Revocation, own: Author, by: 
     match left.map_err(|error| Refused::Tokens(error.to_string()))? {
         0 => {}
         left => {
-            tracing::warn!(hub = name, left, "access tokens that the revoked hub had revoked may be valid again")
+            tracing::warn!(
+                hub = name,
+                left,
+                "access tokens that the revoked hub had revoked may be valid again"
+            )
         }
     }
     Ok(())

@@ -71,7 +71,9 @@ pub(crate) async fn publish(runtime: Runtime) {
             ),
             // A hub that has just joined may write once its enrolment arrives.
             Ok(_) | Err(WriteError::Forbidden(_)) => {}
-            Err(error) => tracing::warn!(%error, "cannot publish the list of decommissioned nodes to edges yet"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot publish the list of decommissioned nodes to edges yet")
+            }
         }
         sleep(SCAN_EVERY).await;
         if changes.changed().await.is_err() {

@@ -331,7 +331,9 @@ impl Runtime {
     async fn revoke_person(&self, user: String, by: String) -> Result<Value, StatusError> {
         let (name, namespace) = user.split_once('@').map_or((&*user, None), |(name, at)| (name, Some(at)));
         if !is_label(name) || !namespace.is_none_or(is_label) {
-            return Err(StatusError::bad_request(format!("{user:?} is not a valid name of a user or service account")));
+            return Err(StatusError::bad_request(format!(
+                "{user:?} is not a valid name of a user or service account"
+            )));
         }
         if !self.identity().is_hub() {
             return Err(StatusError::bad_request("hubs end access, and this node is an edge: ask a hub"));

@@ -203,7 +203,8 @@ impl EdgeBuilder {
         let Role::Edge { namespace, site, node, .. } = daemon.runtime().identity().role.clone() else {
             unreachable!("start_edge starts edges");
         };
-        let active = daemon.runtime().active().expect("an edge always has a watch on its active configuration");
+        let active =
+            daemon.runtime().active().expect("an edge always has a watch on its active configuration");
         let backend = Arc::new(daemon.runtime().clone());
         let place = Place { namespace, site, node };
         Ok(Edge { backend, place, active, daemon, store: OnceCell::new() })

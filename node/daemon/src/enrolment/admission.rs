@@ -38,7 +38,9 @@ pub(crate) async fn serve(runtime: &Runtime, connection: quinn::Connection) {
     let served = timeout(ATTEMPT, answer(runtime, &connection)).await;
     match served {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::info!(%error, peer = %connection.remote_address(), "a join request was aborted"),
+        Ok(Err(error)) => {
+            tracing::info!(%error, peer = %connection.remote_address(), "a join request was aborted")
+        }
         Err(_) => tracing::info!(peer = %connection.remote_address(), "a join request timed out"),
     }
 }

@@ -248,7 +248,11 @@ async fn stay(runtime: &Runtime, given: &[String], uplink: &mut Uplink, home: &m
             }
             found = homeward(runtime, given, (hub, &address), home) => found,
         };
-        tracing::info!(from = uplink.address, to = found.address, "the uplink is at home again: it failed back to a preferred hub");
+        tracing::info!(
+            from = uplink.address,
+            to = found.address,
+            "the uplink is at home again: it failed back to a preferred hub"
+        );
         let mut away = std::mem::replace(uplink, found);
         away.end(runtime).await;
         has_moved = true;

@@ -33,7 +33,8 @@ pub(super) fn import_nodes(import: &mut Import<'_>, text: String) -> Result<(), 
         if !matches!(kind.as_str(), "Node" | "") {
             import.refuse(1, at, format!("only Nodes become Machines, found {kind:?}"));
         } else if let Some(name) = machine_name(import, &at, &name, &mut seen) {
-            let body: Vec<(&str, Value)> = serde_json::from_str(&body).expect("the body was serialised as JSON");
+            let body: Vec<(&str, Value)> =
+                serde_json::from_str(&body).expect("the body was serialised as JSON");
             import.emit(Kind::Machine, &name, Map::new(), body);
         }
     }

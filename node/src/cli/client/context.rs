@@ -48,8 +48,7 @@ impl Session {
         Ok(self.client.json(Ask::get(path.as_str())).await?)
     }
 
-    /// Reads a path for the whole fleet. A caller without the right to that gets the answer for the session's
-    /// namespace.
+    /// GETs a path fleet-wide. If that is forbidden, retries it for the session's namespace only.
     pub(in crate::cli) async fn get_within_reach(&self, path: RequestPath) -> Result<Value, Failure> {
         match self.get(&path).await {
             Err(failure) if failure.is_forbidden() => {
@@ -95,8 +94,8 @@ impl Session {
 
     /// Reads a whole collection, as a list or a table.
     ///
-    /// The client reads it page by page, so a node never holds the answer for a whole fleet. The result carries the
-    /// first page's version. A watch from that version reports every later change.
+    /// The request is paginated, so the node never buffers the response for a whole fleet. The result has the first
+    /// page's resource version, and a watch from that version reports every later change.
     pub(in crate::cli) async fn list(&self, path: &RequestPath, as_table: bool) -> Result<Value, Failure> {
         self.list_with(path, as_table, Some).await
     }

@@ -2,7 +2,8 @@
 
 use crate::cli::failure::Failure;
 
-/// Returns a new value for the parameter `batch` if a command makes several changes. `revert --all` finds them by it.
+/// Returns a random id for the `batch` parameter if a command makes several changes, so that `revert --all` can find
+/// them.
 pub(in crate::cli) fn batch(changes: usize) -> Result<Option<String>, Failure> {
     let random = |error| Failure::Refused(format!("the system gives no random numbers: {error}"));
     (changes > 1).then(|| Ok(format!("{:016x}", getrandom::u64().map_err(random)?))).transpose()

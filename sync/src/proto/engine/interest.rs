@@ -26,7 +26,10 @@ impl Engine {
     ) -> Result<(), StoreError> {
         self.node.advance(now_ms);
         let (Interest::Scopes(old), Interest::Scopes(new)) = (&self.node.config.interest, &interest) else {
-            assert_eq!(self.node.config.interest, interest, "the interest cannot change from or to all scopes");
+            assert_eq!(
+                self.node.config.interest, interest,
+                "the interest cannot change from or to all scopes"
+            );
             return Ok(());
         };
         let removed: Vec<Scope> = old.difference(new).cloned().collect();

@@ -84,9 +84,10 @@ pub(crate) fn are_shown(world: &World) -> Result<usize, Broken> {
             let view = world.replica(hub).and_then(|replica| replica.get(document).ok()?);
             let shown = view.and_then(|view| number_in(document, &view.resource));
             if shown.is_none_or(|shown| shown < least) {
-                let detail =
-                    format!("hub {hub} shows value {shown:?} of {document}, but {least} was acknowledged to its \
-                         site");
+                let detail = format!(
+                    "hub {hub} shows value {shown:?} of {document}, but {least} was acknowledged to its \
+                         site"
+                );
                 return Err(Broken::new(world.elapsed_ms(), "told values", detail));
             }
         }

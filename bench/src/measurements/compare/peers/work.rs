@@ -255,7 +255,10 @@ impl<S: System> Run<S> {
         let (killed, written) = tokio::join!(kill, writers);
         killed?;
         written.context("writers kept running after the hub was killed")?;
-        ensure!(acknowledged.iter().any(|value| value.get() > 0), "the hub acknowledged no write before the kill");
+        ensure!(
+            acknowledged.iter().any(|value| value.get() > 0),
+            "the hub acknowledged no write before the kill"
+        );
         let started = Instant::now();
         (self.pid, self.client) = self.system.start().await?;
         let mut lost = 0;

@@ -83,7 +83,9 @@ impl fmt::Display for FindingKind {
             Self::Stranger => "the author of this event was never enrolled with permission to write it",
             Self::KeysUntold => "the node has not recorded the enrolment or revocation in this event",
             Self::KeysInvented => "the node has recorded an enrolment or revocation that no event makes",
-            Self::Causes => "the event's dependencies, Lamport time or incarnation are inconsistent with earlier events",
+            Self::Causes => {
+                "the event's dependencies, Lamport time or incarnation are inconsistent with earlier events"
+            }
             Self::Document => "the stored state of this document differs from a replay of its events",
         })
     }

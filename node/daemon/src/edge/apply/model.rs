@@ -272,7 +272,11 @@ impl Site {
         let model = &self.model;
         let dir = self.dir.path();
         if let Some(runs) = runs {
-            assert_eq!(self.runs(), runs, "the command must run exactly when there is something to apply: {model:?}");
+            assert_eq!(
+                self.runs(),
+                runs,
+                "the command must run exactly when there is something to apply: {model:?}"
+            );
         }
         let active = node.active.as_ref().map(|active| active.value());
         assert_eq!(active.map_or(0, |active| active["values"]["version"].as_u64().unwrap()), model.active);

@@ -118,9 +118,7 @@ async fn heal(session: &Session, name: Option<String>) -> Result<(), Failure> {
     let peer = name.unwrap_or_else(|| "all".to_owned());
     let answer = session.post(&RequestPath::new("/v1/peers/heal"), &json!({"peer": peer})).await?;
     match answer["wasCut"].as_bool() {
-        Some(false) if peer == "all" => {
-            print::out("no peer was cut here; the node reconnects immediately\n")
-        }
+        Some(false) if peer == "all" => print::out("no peer was cut here; the node reconnects immediately\n"),
         Some(false) => print::out(&format!("{} was not cut here\n", shown(&peer))),
         _ => print::out(&format!("{} healed\n", shown(&peer))),
     }

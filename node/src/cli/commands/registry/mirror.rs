@@ -84,7 +84,9 @@ impl Mirror {
         let reference: Reference =
             self.repository.parse().map_err(|error| Failure::Usage(format!("{error}")))?;
         if self.repository.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) {
-            return Err(Failure::Usage("give the repository without a tag or digest, and select tags with --tags".to_owned()));
+            return Err(Failure::Usage(
+                "give the repository without a tag or digest, and select tags with --tags".to_owned(),
+            ));
         }
         if let Some(path) = &self.credentials {
             std::fs::File::open(path)
@@ -183,7 +185,9 @@ impl Round<'_> {
             Some(digest) => Ok(Some(digest)),
             None => upstream.find(&tag).map(|found| found.map(|found| found.digest)),
         });
-        found.await?.ok_or_else(|| Failure::Refused("the upstream lists the tag but has no manifest for it".to_owned()))
+        found.await?.ok_or_else(|| {
+            Failure::Refused("the upstream lists the tag but has no manifest for it".to_owned())
+        })
     }
 
     /// Copies a manifest after everything that it references, so that a manifest at the hub is always complete and

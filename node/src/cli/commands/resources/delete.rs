@@ -85,9 +85,7 @@ impl Delete {
                     targets.push((resource, session.namespace.clone(), name));
                 }
                 Named::One(..) => {
-                    return Err(Failure::Usage(
-                        "a name cannot be combined with --all or -l".to_owned(),
-                    ));
+                    return Err(Failure::Usage("a name cannot be combined with --all or -l".to_owned()));
                 }
                 Named::All(resource) if self.all || self.selector.is_some() => {
                     wide = true;

@@ -41,7 +41,9 @@ impl Diff {
         let output = Output::parse(self.output.as_deref().unwrap_or_default())
             .map_err(|error| Failure::Usage(error.to_string()))?;
         if output == Output::Name {
-            return Err(Failure::Usage("diff does not support -o name; use yaml, json or jsonpath".to_owned()));
+            return Err(Failure::Usage(
+                "diff does not support -o name; use yaml, json or jsonpath".to_owned(),
+            ));
         }
         let mut planned = Planned::default();
         let mut differences = Vec::new();

@@ -39,7 +39,8 @@ impl Known {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Live> {
-        let (resource, of_hiera) = serde_json::from_str(self.0.get(name)?).expect("the entry was serialised as JSON by `list`");
+        let (resource, of_hiera) =
+            serde_json::from_str(self.0.get(name)?).expect("the entry was serialised as JSON by `list`");
         Some(Live { resource, of_hiera })
     }
 
